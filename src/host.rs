@@ -7,7 +7,10 @@ use piecework_client::clock::{Clock, SystemClock};
 
 /// Returns the hostname, sanitized to be a valid Node name and label value.
 pub fn node_name() -> String {
-    let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
+    let host = nix::unistd::gethostname()
+        .ok()
+        .and_then(|name| name.into_string().ok())
+        .unwrap_or_default();
     let name: String = host
         .to_ascii_lowercase()
         .chars()
@@ -48,7 +51,11 @@ pub fn source_address_for(destination: IpAddr) -> anyhow::Result<IpAddr> {
         socket.connect((destination, ANY_PORT))?;
         socket.local_addr()
     };
-    let address = find().with_context(|| format!("failed to find a local address with a route to {destination}; set one with --node-ip"))?;
+    let address = find().with_context(|| {
+        format!(
+            "failed to find a local address with a route to {destination}; set one with --node-ip"
+        )
+    })?;
     Ok(address.ip())
 }
 

@@ -27,7 +27,9 @@ fn main() {
         let has_golden = golden.exists() || should_update();
         let name = format!("kubectl {version} acceptance");
         let server = server.clone();
-        let trial = Trial::test(name, move || run(server.get_or_init(SharedServer::start), &version, &program, &golden));
+        let trial = Trial::test(name, move || {
+            run(server.get_or_init(SharedServer::start), &version, &program, &golden)
+        });
         if !has_golden {
             eprintln!("skipped: no golden file for this kubectl (UPDATE_GOLDEN=1 writes one)");
         }
@@ -66,11 +68,17 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
     let namespace = format!("acceptance-{}", version.replace('.', "-"));
     let kubectl = Kubectl::new(program, &shared.server, &namespace);
     let mut actual = String::new();
-    let file = |name: &str| fs::read_to_string(directory().join(name)).map(|text| text.replace("NAMESPACE", &namespace));
+    let file = |name: &str| {
+        fs::read_to_string(directory().join(name)).map(|text| text.replace("NAMESPACE", &namespace))
+    };
     for line in file("kubectl.commands")?.lines().filter(|line| !line.starts_with('#')) {
         let (only_code, line) = line.strip_prefix("? ").map_or((false, line), |rest| (true, rest));
-        let (environment, line) = line.strip_prefix('%').and_then(|line| line.split_once("% ")).map_or((None, line), |(e, l)| (Some(e), l));
-        let (command, input) = line.split_once(" <").map_or((line, None), |(command, file)| (command, Some(file)));
+        let (environment, line) = line
+            .strip_prefix('%')
+            .and_then(|line| line.split_once("% "))
+            .map_or((None, line), |(e, l)| (Some(e), l));
+        let (command, input) =
+            line.split_once(" <").map_or((line, None), |(command, file)| (command, Some(file)));
         let words = split_arguments(command);
         let arguments: Vec<&str> = words.iter().map(String::as_str).collect();
         let manifest = input.map(file).transpose()?.unwrap_or_default();
@@ -79,7 +87,12 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
             Some(editor) => kubectl.command(&arguments).env("KUBE_EDITOR", editor).output()?,
             None => kubectl.with_manifest(&arguments, &manifest),
         };
-        writeln!(actual, "$ {}\n= {}", line.replace(&namespace, "NAMESPACE"), output.status.code().unwrap_or(-1))?;
+        writeln!(
+            actual,
+            "$ {}\n= {}",
+            line.replace(&namespace, "NAMESPACE"),
+            output.status.code().unwrap_or(-1)
+        )?;
         for (mark, text) in [("", &output.stdout), ("! ", &output.stderr)] {
             let text = String::from_utf8_lossy(text);
             for line in text.lines().filter(|_| !only_code) {
@@ -96,27 +109,45 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
         return Ok(());
     }
     let differences: Vec<String> = diff(&expected, &actual);
-    Err(format!("{} differs (- golden, + actual):\n{}", golden.display(), differences.join("\n")).into())
+    Err(format!("{} differs (- golden, + actual):\n{}", golden.display(), differences.join("\n"))
+        .into())
 }
 
 /// Checks in kubectl's verbose log that no response caused a retry or a fallback.
 fn check_no_retries(kubectl: &Kubectl) -> Result<(), Failed> {
     let manifest = fs::read_to_string(directory().join("dry.yaml"))?;
-    for line in
-        ["apply -f -", "get jobs", "describe job dry", "create job loud --image=busybox", "auth can-i create jobs", "delete job dry loud"]
-    {
+    for line in [
+        "apply -f -",
+        "get jobs",
+        "describe job dry",
+        "create job loud --image=busybox",
+        "auth can-i create jobs",
+        "delete job dry loud",
+    ] {
         let words: Vec<&str> = line.split(' ').chain(["-v=8"]).collect();
         let output = kubectl.with_manifest(&words, &manifest);
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let responses = stderr.lines().filter(|line| line.contains("Response Status: ") || line.contains("\" status=\""));
+        let responses = stderr
+            .lines()
+            .filter(|line| line.contains("Response Status: ") || line.contains("\" status=\""));
         // A 404 is expected for objects that do not exist yet.
         let unexpected: Vec<&str> = responses
-            .filter(|line| !["200 OK", "201 Created", "304 Not Modified", "404 Not Found"].iter().any(|status| line.contains(status)))
+            .filter(|line| {
+                !["200 OK", "201 Created", "304 Not Modified", "404 Not Found"]
+                    .iter()
+                    .any(|status| line.contains(status))
+            })
             .collect();
-        let retry = stderr
-            .lines()
-            .find(|line| ["retry", "fall back", "falling back", "fallback"].iter().any(|word| line.to_lowercase().contains(word)));
-        if !output.status.success() || !unexpected.is_empty() || retry.is_some() || !stderr.contains("Response") {
+        let retry = stderr.lines().find(|line| {
+            ["retry", "fall back", "falling back", "fallback"]
+                .iter()
+                .any(|word| line.to_lowercase().contains(word))
+        });
+        if !output.status.success()
+            || !unexpected.is_empty()
+            || retry.is_some()
+            || !stderr.contains("Response")
+        {
             return Err(format!("kubectl {line}: {unexpected:?} {retry:?}\n{stderr}").into());
         }
     }
@@ -141,13 +172,24 @@ fn split_arguments(command: &str) -> Vec<String> {
 /// widths.
 fn normalise(line: &str, url: &str, namespace: &str) -> String {
     // Strip log headers such as `W1218 03:36:47.613001 24093 prune.go:71] `.
-    let is_log_header = |head: &str| head.starts_with(['I', 'W', 'E']) && head[1..].bytes().take(4).all(|byte| byte.is_ascii_digit());
-    let line = line.split_once("] ").filter(|(head, _)| is_log_header(head)).map_or(line, |(_, text)| text);
+    let is_log_header = |head: &str| {
+        head.starts_with(['I', 'W', 'E'])
+            && head[1..].bytes().take(4).all(|byte| byte.is_ascii_digit())
+    };
+    let line = line
+        .split_once("] ")
+        .filter(|(head, _)| is_log_header(head))
+        .map_or(line, |(_, text)| text);
     let line = line.replace(url, "URL").replace(namespace, "NAMESPACE");
     let words = line.split_whitespace().map(|word| {
         let digit = |index: usize| word.as_bytes().get(index).is_some_and(u8::is_ascii_digit);
-        let age = digit(0) && word.ends_with(['s', 'm', 'h']) && word.chars().all(|c| c.is_ascii_digit() || "smh".contains(c));
-        let time = word.len() >= 20 && word.as_bytes()[4] == b'-' && word.contains('T') && word.contains(':');
+        let age = digit(0)
+            && word.ends_with(['s', 'm', 'h'])
+            && word.chars().all(|c| c.is_ascii_digit() || "smh".contains(c));
+        let time = word.len() >= 20
+            && word.as_bytes()[4] == b'-'
+            && word.contains('T')
+            && word.contains(':');
         match word {
             _ if age => "AGE".to_owned(),
             _ if time => "TIME".to_owned(),
@@ -162,7 +204,9 @@ fn normalise(line: &str, url: &str, namespace: &str) -> String {
 fn mask_uids(word: &str) -> String {
     let mut text = word.to_owned();
     let is_uid = |part: &[u8]| {
-        part.iter().enumerate().all(|(index, byte)| if [8, 13, 18, 23].contains(&index) { *byte == b'-' } else { byte.is_ascii_hexdigit() })
+        part.iter().enumerate().all(|(index, byte)| {
+            if [8, 13, 18, 23].contains(&index) { *byte == b'-' } else { byte.is_ascii_hexdigit() }
+        })
     };
     while let Some(index) = text.as_bytes().windows(36).position(is_uid) {
         text.replace_range(index..index + 36, "UID");
@@ -171,7 +215,8 @@ fn mask_uids(word: &str) -> String {
 }
 
 fn diff(expected: &str, actual: &str) -> Vec<String> {
-    let (expected, actual): (Vec<&str>, Vec<&str>) = (expected.split("$ ").collect(), actual.split("$ ").collect());
+    let (expected, actual): (Vec<&str>, Vec<&str>) =
+        (expected.split("$ ").collect(), actual.split("$ ").collect());
     let pairs = expected.iter().zip(&actual).filter(|(expected, actual)| expected != actual);
     pairs.map(|(expected, actual)| format!("- $ {expected}+ $ {actual}")).collect()
 }

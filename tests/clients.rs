@@ -19,7 +19,10 @@ use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{
     Api, Client,
-    api::{DeleteParams, EvictParams, ListParams, LogParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams},
+    api::{
+        DeleteParams, EvictParams, ListParams, LogParams, Patch, PatchParams, PostParams,
+        WatchEvent, WatchParams,
+    },
 };
 use libtest_mimic::{Arguments, Failed, Trial};
 use piecework_harness::{Requirement, guard};
@@ -27,7 +30,9 @@ use serde_json::json;
 
 fn main() {
     let arguments = Arguments::from_args();
-    let libraries = Requirement::Feature("the client libraries (scripts/clients)", || install_dir().join("installed").exists());
+    let libraries = Requirement::Feature("the client libraries (scripts/clients)", || {
+        install_dir().join("installed").exists()
+    });
     let trials = vec![
         guard(Trial::test("python kubernetes", python), &[Requirement::Root, libraries]),
         guard(Trial::test("node client-node", node), &[Requirement::Root, libraries]),
@@ -49,7 +54,14 @@ struct ClientProcess(Child);
 
 impl ClientProcess {
     fn start(command: &mut Command) -> Self {
-        ClientProcess(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+        ClientProcess(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        )
     }
 
     /// Checks that the client prints `ok NAME` for each name and exits successfully.
@@ -58,7 +70,11 @@ impl ClientProcess {
         let mut errors = String::new();
         self.0.stderr.take().unwrap().read_to_string(&mut errors)?;
         let expected: Vec<String> = names.iter().map(|name| format!("ok {name}")).collect();
-        if self.0.wait()?.success() && actual == expected { Ok(()) } else { Err(format!("{actual:?} instead of {expected:?}\n{errors}").into()) }
+        if self.0.wait()?.success() && actual == expected {
+            Ok(())
+        } else {
+            Err(format!("{actual:?} instead of {expected:?}\n{errors}").into())
+        }
     }
 
     fn lines(&mut self) -> impl Iterator<Item = String> + use<> {
@@ -77,9 +93,14 @@ fn python() -> Result<(), Failed> {
     let mut server = Server::start();
     Kubectl::new(&newest_kubectl(), &server, "python");
     let mut command = Command::new(install_dir().join("venv/bin/python"));
-    let mut client = ClientProcess::start(command.arg(script_path("python_client.py")).arg(server.kubeconfig()).arg("python"));
+    let mut client = ClientProcess::start(
+        command.arg(script_path("python_client.py")).arg(server.kubeconfig()).arg("python"),
+    );
     let lines = client.lines();
-    client.finish(lines, &["typed_jobs", "errors", "watches", "logs", "streams", "attached", "manifests"])?;
+    client.finish(
+        lines,
+        &["typed_jobs", "errors", "watches", "logs", "streams", "attached", "manifests"],
+    )?;
     server.stop();
     Ok(())
 }
@@ -94,7 +115,9 @@ fn node() -> Result<(), Failed> {
     // Node resolves modules relative to the script.
     let copy = install_dir().join("node_client.mjs");
     fs::copy(script_path("node_client.mjs"), &copy)?;
-    let mut client = ClientProcess::start(Command::new(install_dir().join("node")).arg(copy).arg(server.kubeconfig()).arg("node"));
+    let mut client = ClientProcess::start(
+        Command::new(install_dir().join("node")).arg(copy).arg(server.kubeconfig()).arg("node"),
+    );
     let mut stdin = client.0.stdin.take().unwrap();
     let mut lines = client.lines();
     let before: Vec<String> = lines.by_ref().take_while(|line| line != "restart").collect();
@@ -120,22 +143,35 @@ fn rust() -> Result<(), Failed> {
 }
 
 fn job(script: &str) -> Result<Job, serde_json::Error> {
-    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": "busybox", "command": ["sh", "-c", script]}]});
-    serde_json::from_value(json!({"metadata": {"name": "typed"}, "spec": {"template": {"spec": pod}}}))
+    let pod = json!({
+        "restartPolicy": "Never",
+        "containers": [{"name": "main", "image": "busybox", "command": ["sh", "-c", script]}],
+    });
+    serde_json::from_value(
+        json!({"metadata": {"name": "typed"}, "spec": {"template": {"spec": pod}}}),
+    )
 }
 
 async fn check_typed_api(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let kubeconfig = kube::config::Kubeconfig::read_from(kubeconfig)?;
-    let client = Client::try_from(kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?)?;
-    let (jobs, pods): (Api<Job>, Api<Pod>) = (Api::namespaced(client.clone(), "rust"), Api::namespaced(client, "rust"));
+    let client = Client::try_from(
+        kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?,
+    )?;
+    let (jobs, pods): (Api<Job>, Api<Pod>) =
+        (Api::namespaced(client.clone(), "rust"), Api::namespaced(client, "rust"));
     let created = jobs.create(&PostParams::default(), &job("echo from the pod")?).await?;
     assert_eq!(created.spec.as_ref().and_then(|spec| spec.completions), Some(1));
     // Watch until the Pod has succeeded.
-    let mut events = pods.watch(&WatchParams::default().labels("job-name=typed").timeout(60), "0").await?.boxed();
+    let mut events = pods
+        .watch(&WatchParams::default().labels("job-name=typed").timeout(60), "0")
+        .await?
+        .boxed();
     let name = loop {
         match events.try_next().await?.ok_or("the watch ended")? {
             WatchEvent::Added(pod) | WatchEvent::Modified(pod) => {
-                if pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Succeeded") {
+                if pod.status.as_ref().and_then(|status| status.phase.as_deref())
+                    == Some("Succeeded")
+                {
                     break pod.metadata.name.ok_or("no name")?;
                 }
             }
@@ -144,21 +180,51 @@ async fn check_typed_api(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Er
         }
     };
     assert_eq!(pods.logs(&name, &LogParams::default()).await?, "from the pod\n");
-    let apply = |parallelism: i32| json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "typed"}, "spec": {"parallelism": parallelism}});
-    let applied = jobs.patch("typed", &PatchParams::apply("first").force(), &Patch::Apply(apply(2))).await?;
+    let apply = |parallelism: i32| {
+        json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"name": "typed"},
+            "spec": {"parallelism": parallelism},
+        })
+    };
+    let applied =
+        jobs.patch("typed", &PatchParams::apply("first").force(), &Patch::Apply(apply(2))).await?;
     assert_eq!(applied.spec.and_then(|spec| spec.parallelism), Some(2));
-    let conflict = jobs.patch("typed", &PatchParams::apply("second"), &Patch::Apply(apply(3))).await.err().map(|error| error.to_string());
+    let conflict = jobs
+        .patch("typed", &PatchParams::apply("second"), &Patch::Apply(apply(3)))
+        .await
+        .err()
+        .map(|error| error.to_string());
     assert!(
-        conflict.as_ref().is_some_and(|text| text.contains("conflict with \"first\"") && text.contains(".spec.parallelism")),
+        conflict
+            .as_ref()
+            .is_some_and(|text| text.contains("conflict with \"first\"")
+                && text.contains(".spec.parallelism")),
         "{conflict:?}"
     );
-    let merged = jobs.patch("typed", &PatchParams::default(), &Patch::Merge(json!({"metadata": {"labels": {"a": "b"}}}))).await?;
-    assert_eq!(merged.metadata.labels.and_then(|labels| labels.get("a").cloned()).as_deref(), Some("b"));
+    let merged = jobs
+        .patch(
+            "typed",
+            &PatchParams::default(),
+            &Patch::Merge(json!({"metadata": {"labels": {"a": "b"}}})),
+        )
+        .await?;
+    assert_eq!(
+        merged.metadata.labels.and_then(|labels| labels.get("a").cloned()).as_deref(),
+        Some("b")
+    );
     let listed = jobs.list_metadata(&ListParams::default().labels("a=b").limit(1)).await?;
     assert_eq!(listed.items.len(), 1);
     assert!(jobs.get_opt("nothing").await?.is_none());
     jobs.delete("typed", &DeleteParams::background()).await?;
-    let mut events = jobs.watch(&WatchParams::default().timeout(60), &listed.metadata.resource_version.ok_or("no version")?).await?.boxed();
+    let mut events = jobs
+        .watch(
+            &WatchParams::default().timeout(60),
+            &listed.metadata.resource_version.ok_or("no version")?,
+        )
+        .await?
+        .boxed();
     while !matches!(events.try_next().await?.ok_or("the watch ended")?, WatchEvent::Deleted(_)) {}
     check_eviction(&pods).await
 }
@@ -166,25 +232,37 @@ async fn check_typed_api(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Er
 /// Evicts a running Pod and checks that it is deleted with a DisruptionTarget condition.
 async fn check_eviction(pods: &Api<Pod>) -> Result<(), Box<dyn std::error::Error>> {
     let container = json!({"name": "main", "image": "busybox", "command": ["sleep", "1000"]});
-    let pod = serde_json::from_value(
-        json!({"metadata": {"name": "evicted"}, "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]}}),
-    )?;
+    let pod = serde_json::from_value(json!({
+        "metadata": {"name": "evicted"},
+        "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]},
+    }))?;
     pods.create(&PostParams::default(), &pod).await?;
-    let mut events = pods.watch(&WatchParams::default().fields("metadata.name=evicted").timeout(60), "0").await?.boxed();
+    let mut events = pods
+        .watch(&WatchParams::default().fields("metadata.name=evicted").timeout(60), "0")
+        .await?
+        .boxed();
     let mut eviction_requested = false;
     loop {
         match events.try_next().await?.ok_or("the watch ended")? {
             WatchEvent::Added(pod) | WatchEvent::Modified(pod) => {
-                let running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+                let running = pod.status.as_ref().and_then(|status| status.phase.as_deref())
+                    == Some("Running");
                 if running && !eviction_requested {
                     eviction_requested = true;
                     pods.evict("evicted", &EvictParams::default()).await?;
                 }
             }
             WatchEvent::Deleted(pod) => {
-                let conditions = pod.status.and_then(|status| status.conditions).unwrap_or_default();
-                let target = conditions.iter().find(|condition| condition.type_ == "DisruptionTarget").ok_or("no reason")?;
-                assert!(eviction_requested && target.reason.as_deref() == Some("EvictionByEvictionAPI"), "{target:?}");
+                let conditions =
+                    pod.status.and_then(|status| status.conditions).unwrap_or_default();
+                let target = conditions
+                    .iter()
+                    .find(|condition| condition.type_ == "DisruptionTarget")
+                    .ok_or("no reason")?;
+                assert!(
+                    eviction_requested && target.reason.as_deref() == Some("EvictionByEvictionAPI"),
+                    "{target:?}"
+                );
                 return Ok(());
             }
             WatchEvent::Bookmark(_) => {}

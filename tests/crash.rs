@@ -37,7 +37,8 @@ fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let summary = runtime.block_on(piecework_crash::run(options, agent, rounds, |_| {}));
-    let summary = summary.unwrap_or_else(|error| panic!("{error:?}\nsee {}", directory.keep().display()));
+    let summary =
+        summary.unwrap_or_else(|error| panic!("{error:?}\nsee {}", directory.keep().display()));
     println!("{summary}");
     summary
 }
@@ -46,7 +47,10 @@ fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
 /// `DIRECTORY/fault` controls it (testing/crash/src/faults.c).
 fn server_with_fault(directory: &Path, variable: &str) -> (Server, Kubectl) {
     let mut command = Command::new(fixture::PIECEWORK);
-    command.arg("server").env("LD_PRELOAD", piecework_crash::faults::build_library(directory).unwrap()).env(variable, directory.join("fault"));
+    command
+        .arg("server")
+        .env("LD_PRELOAD", piecework_crash::faults::build_library(directory).unwrap())
+        .env(variable, directory.join("fault"));
     command.env_remove("RUST_LOG");
     let server = Server::launch(command, &directory.join("data"), "127.0.0.1:0", &[]);
     let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
@@ -63,7 +67,11 @@ fn prepare_directory() -> tempfile::TempDir {
 
 /// Starts a Job that runs until `go` is written to, and returns `job/NAME`.
 fn start_blocked_job(k: &Kubectl, directory: &Path, name: &str) -> String {
-    k.apply(&fixture::with_host_path(directory, "/mark", &fixture::job(name, "  backoffLimit: 0\n", "Never", "cat /mark/go")));
+    k.apply(&fixture::with_host_path(
+        directory,
+        "/mark",
+        &fixture::job(name, "  backoffLimit: 0\n", "Never", "cat /mark/go"),
+    ));
     let job = format!("job/{name}");
     k.wait("jsonpath={.status.ready}=1", &job);
     job
@@ -77,7 +85,8 @@ fn recovers_from_disk_failures() {
     let directory = prepare_directory();
     let [data, fault, go] = ["data", "fault", "go"].map(|name| directory.path().join(name));
     let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_DISK");
-    let is_failing = || k.ok(&["get", "--raw", "/metrics"]).contains("\npiecework_store_writes_failing 1\n");
+    let is_failing =
+        || k.ok(&["get", "--raw", "/metrics"]).contains("\npiecework_store_writes_failing 1\n");
     let rows = [
         ("broken", "write", Errno::EIO, "disk I/O error"),
         ("full", "write", Errno::ENOSPC, "database or disk is full"),
@@ -95,11 +104,19 @@ fn recovers_from_disk_failures() {
         fs::remove_file(&fault).unwrap();
         k.wait("condition=complete", &job);
     }
-    assert_eq!(server.log().matches("store writes have recovered").count(), rows.len(), "{}", server.log());
+    assert_eq!(
+        server.log().matches("store writes have recovered").count(),
+        rows.len(),
+        "{}",
+        server.log()
+    );
     server.kill();
     let mut server = Server::start_in(&data, &[]);
     let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
-    assert_eq!(k.jsonpath(&["jobs"], "{.items[*].metadata.name}: {.items[*].status.succeeded}"), "broken full read-only unsynced: 1 1 1 1");
+    assert_eq!(
+        k.jsonpath(&["jobs"], "{.items[*].metadata.name}: {.items[*].status.succeeded}"),
+        "broken full read-only unsynced: 1 1 1 1"
+    );
     server.stop();
 }
 
@@ -121,7 +138,10 @@ fn tolerates_clock_jumps() {
         symlink((hours * 3600).to_string(), &next).unwrap();
         fs::rename(&next, &clock).unwrap();
         let reported_time = run_job(&k, &format!("new-{name}"), "");
-        assert_eq!((reported_time.duration_since(real_time).as_secs_f64() / 3600.0).round(), f64::from(hours));
+        assert_eq!(
+            (reported_time.duration_since(real_time).as_secs_f64() / 3600.0).round(),
+            f64::from(hours)
+        );
         if hours > 0 {
             // Old kubectl versions fail if the object is already gone.
             k.output(&["wait", "--for=delete", "--timeout=120s", "job/expires"]);
@@ -133,7 +153,10 @@ fn tolerates_clock_jumps() {
     server.kill();
     let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_CLOCK");
     run_job(&k, "restarted", "");
-    let all = k.jsonpath(&["jobs"], "{.items[*].metadata.name}: {.items[*].status.succeeded}{.items[*].status.failed}");
+    let all = k.jsonpath(
+        &["jobs"],
+        "{.items[*].metadata.name}: {.items[*].status.succeeded}{.items[*].status.failed}",
+    );
     assert_eq!(all, "ahead behind new-ahead new-behind restarted: 1 1 1 1 1");
     server.stop();
 }

@@ -9,7 +9,9 @@ mod fixture;
 use std::fs;
 
 use containerd::{Containerd, boot};
-use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text};
+use fixture::{
+    Kubectl, PRINT_TERMINAL_SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text,
+};
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
 use serde_json::json;
@@ -23,7 +25,13 @@ fn jobs_through_containerd() {
     let mut server = Server::start_in(&data, &[&runtime]);
     let k = Kubectl::new(&newest_kubectl(), &server, "cri");
     let node = object(&k, &["nodes"]);
-    assert!(node["items"][0]["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap().starts_with("containerd://1."), "{node:#}");
+    assert!(
+        node["items"][0]["status"]["nodeInfo"]["containerRuntimeVersion"]
+            .as_str()
+            .unwrap()
+            .starts_with("containerd://1."),
+        "{node:#}"
+    );
 
     // Logs, environment, a ConfigMap, a subPath mount, the hostname and limits.
     k.ok(&["create", "configmap", "settings", "--from-literal=colour=blue"]);
@@ -54,21 +62,42 @@ spec:
     // A rotated log is read as one stream. The container waits until its output is in the log
     // files, because Debian's containerd drops buffered output when a container exits
     // (docs/compat.md).
-    let verbose_script = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && grep -q more /logs/*much*/*/0.log; do echo more; usleep 100000; done";
-    k.apply(&fixture::with_host_path(&data.join("node/logs"), "/logs", &job("much", "", "Never", verbose_script)).replace("busybox", "busybox:test"));
+    let verbose_script = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && \
+         grep -q more /logs/*much*/*/0.log; do echo more; usleep 100000; done";
+    k.apply(
+        &fixture::with_host_path(
+            &data.join("node/logs"),
+            "/logs",
+            &job("much", "", "Never", verbose_script),
+        )
+        .replace("busybox", "busybox:test"),
+    );
     k.wait("condition=complete", "job/much");
     let log = k.ok(&["logs", "job/much"]);
     let lines: Vec<&str> = log.lines().take_while(|line| *line != "more").collect();
-    let in_order = lines.iter().zip(1..).take_while(|(line, number)| line.parse() == Ok(*number)).count();
-    assert_eq!((in_order, lines.len()), (300_000, 300_000), "next lines: {:?}", &lines[in_order..lines.len().min(in_order + 3)]);
+    let in_order =
+        lines.iter().zip(1..).take_while(|(line, number)| line.parse() == Ok(*number)).count();
+    assert_eq!(
+        (in_order, lines.len()),
+        (300_000, 300_000),
+        "next lines: {:?}",
+        &lines[in_order..lines.len().min(in_order + 3)]
+    );
 
     // Exit codes, termination messages, missing executables and retries.
-    k.apply(&job("fails", "  backoffLimit: 1\n", "Never", "echo why > /dev/termination-log; exit 3").replace("busybox", "busybox:test"));
+    k.apply(
+        &job("fails", "  backoffLimit: 1\n", "Never", "echo why > /dev/termination-log; exit 3")
+            .replace("busybox", "busybox:test"),
+    );
     k.wait("condition=failed", "job/fails");
     let pods = object(&k, &["pods", "-l", "job-name=fails"]);
     assert_eq!(pods["items"].as_array().unwrap().len(), 2);
     let termination = &pods["items"][0]["status"]["containerStatuses"][0]["state"]["terminated"];
-    assert_eq!((&termination["exitCode"], &termination["message"], &termination["reason"]), (&json!(3), &json!("why\n"), &json!("Error")), "{termination}");
+    assert_eq!(
+        (&termination["exitCode"], &termination["message"], &termination["reason"]),
+        (&json!(3), &json!("why\n"), &json!("Error")),
+        "{termination}"
+    );
     k.ok(&[
         "run",
         "nothing",
@@ -80,8 +109,14 @@ spec:
         "/no/such/program",
     ]);
     k.wait("jsonpath={.status.phase}=Failed", "pod/nothing");
-    let state = object(&k, &["pod", "nothing"])["status"]["containerStatuses"][0]["state"]["terminated"].clone();
-    assert_eq!((&state["reason"], &state["exitCode"]), (&json!("StartError"), &json!(128)), "{state}");
+    let state =
+        object(&k, &["pod", "nothing"])["status"]["containerStatuses"][0]["state"]["terminated"]
+            .clone();
+    assert_eq!(
+        (&state["reason"], &state["exitCode"]),
+        (&json!("StartError"), &json!(128)),
+        "{state}"
+    );
 
     // A long-running Pod for probes, exec, networking and recovery after a server crash.
     let server_pod = r#"
@@ -98,10 +133,19 @@ spec:
 "#;
     k.apply(server_pod);
     k.wait("condition=ready", "pod/stays");
-    assert_eq!(k.ok(&["exec", "stays", "--", "sh", "-c", "echo inside; hostname"]), "inside\nstays\n");
+    assert_eq!(
+        k.ok(&["exec", "stays", "--", "sh", "-c", "echo inside; hostname"]),
+        "inside\nstays\n"
+    );
     // Exec with stdin EOF and an exit code, then a TTY, then attach.
-    let piped = k.with_manifest(&["exec", "-i", "stays", "--", "sh", "-c", "wc -c; exit 5"], "1234567");
-    assert_eq!((piped.status.code(), String::from_utf8_lossy(&piped.stdout).trim()), (Some(5), "7"), "{}", text(&piped));
+    let piped =
+        k.with_manifest(&["exec", "-i", "stays", "--", "sh", "-c", "wc -c; exit 5"], "1234567");
+    assert_eq!(
+        (piped.status.code(), String::from_utf8_lossy(&piped.stdout).trim()),
+        (Some(5), "7"),
+        "{}",
+        text(&piped)
+    );
     let stderr = k.fails(&["exec", "stays", "--", "/no/such/program"]);
     assert!(stderr.contains("no such file or directory"), "{stderr}");
     // An ephemeral container with more privileges than the Pod sees its target's processes. Older
@@ -109,7 +153,18 @@ spec:
     if k.minor() >= 30 {
         let container = k.jsonpath(&["pod", "stays"], "{.spec.containers[0].name}");
         let (target, script) = (format!("--target={container}"), "tr '\\0' ' ' < /proc/1/cmdline");
-        let debug_args = ["debug", "stays", "--image=busybox:test", "--profile=sysadmin", &target, "--container=look", "--", "sh", "-c", script];
+        let debug_args = [
+            "debug",
+            "stays",
+            "--image=busybox:test",
+            "--profile=sysadmin",
+            &target,
+            "--container=look",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ];
         k.ok(&debug_args);
         k.watch_until(
             &["pods", "--field-selector=metadata.name=stays"],
@@ -119,7 +174,11 @@ spec:
         let output = k.ok(&["logs", "stays", "-c", "look"]);
         assert!(output.contains("sh -c"), "{output}");
     }
-    let output = text(&in_terminal(&k.command(&["exec", "-it", "stays", "--", "sh", "-c", PRINT_TERMINAL_SIZE])).output().unwrap());
+    let output = text(
+        &in_terminal(&k.command(&["exec", "-it", "stays", "--", "sh", "-c", PRINT_TERMINAL_SIZE]))
+            .output()
+            .unwrap(),
+    );
     assert!(output.contains("33 99"), "{output}");
     let stdin_pod = r#"
 apiVersion: v1
@@ -161,13 +220,24 @@ spec:
     assert_eq!(code.as_deref(), Some("7"));
     // Reach a Service by name from another Pod and from its own backend, and reach the API server.
     k.ok(&["expose", "pod", "stays", "--port=80", "--target-port=7000"]);
-    let client_script = "until [ \"$(nc -w 5 stays 80 </dev/null)\" = pong ]; do :; done; nslookup kubernetes.default.svc.cluster.local | grep -c 10.96.0.1; \
-                nc -w 5 kubernetes.default.svc 443 </dev/null && echo reached";
-    k.apply(&job("asks", "  backoffLimit: 0\n", "Never", client_script).replace("busybox", "busybox:test"));
+    let client_script = "until [ \"$(nc -w 5 stays 80 </dev/null)\" = pong ]; do :; done; \
+         nslookup kubernetes.default.svc.cluster.local | grep -c 10.96.0.1; \
+         nc -w 5 kubernetes.default.svc 443 </dev/null && echo reached";
+    k.apply(
+        &job("asks", "  backoffLimit: 0\n", "Never", client_script)
+            .replace("busybox", "busybox:test"),
+    );
     k.wait("condition=complete", "job/asks");
     assert!(k.ok(&["logs", "job/asks"]).ends_with("reached\n"));
     assert_eq!(
-        k.ok(&["exec", "stays", "--", "sh", "-c", "until [ \"$(nc -w 5 stays.cri 80 </dev/null)\" = pong ]; do :; done; echo itself"]),
+        k.ok(&[
+            "exec",
+            "stays",
+            "--",
+            "sh",
+            "-c",
+            "until [ \"$(nc -w 5 stays.cri 80 </dev/null)\" = pong ]; do :; done; echo itself"
+        ]),
         "itself\n"
     );
     let before = object(&k, &["pod", "stays"]);
@@ -180,9 +250,14 @@ spec:
     // While the runtime is down the node is not ready, but running Pods are unaffected.
     containerd.stop();
     let readiness = r#"{.status.conditions[?(@.type=="Ready")].message}"#;
-    assert!(k.watch_until(&["nodes"], readiness, |message| message.contains("cannot be reached")).is_some());
+    assert!(
+        k.watch_until(&["nodes"], readiness, |message| message.contains("cannot be reached"))
+            .is_some()
+    );
     containerd.process = boot(directory.path());
-    assert!(k.watch_until(&["nodes"], readiness, |message| message.ends_with("ready status")).is_some());
+    assert!(
+        k.watch_until(&["nodes"], readiness, |message| message.ends_with("ready status")).is_some()
+    );
     server.kill();
     // Simulate the leftovers of a sandbox that was removed just before the crash.
     let leftover = data.join("runtime/cri/gone");
@@ -194,17 +269,27 @@ spec:
     assert_eq!(k.ok(&["-n", "cri", "exec", "stays", "--", "ls", "/up"]), "/up\n");
     assert!(!leftover.exists());
     let after = object(&k, &server_pod);
-    assert_eq!(before["status"]["containerStatuses"][0]["containerID"], after["status"]["containerStatuses"][0]["containerID"]);
+    assert_eq!(
+        before["status"]["containerStatuses"][0]["containerID"],
+        after["status"]["containerStatuses"][0]["containerID"]
+    );
     assert_eq!(after["status"]["containerStatuses"][0]["restartCount"], 0);
     assert_eq!(k.ok(&["-n", "cri", "logs", "stays"]), "started\n");
     // A sandbox that dies is recreated.
     for task in containerd.ctr(&["tasks", "list"]).lines().filter(|line| line.contains("RUNNING")) {
         let process = task.split_whitespace().nth(1).unwrap().parse().unwrap();
-        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(process), nix::sys::signal::Signal::SIGKILL);
+        let _ = nix::sys::signal::kill(
+            nix::unistd::Pid::from_raw(process),
+            nix::sys::signal::Signal::SIGKILL,
+        );
     }
     let state = "{.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}";
     let server_pod = ["-n", "cri", "pods", "--field-selector=metadata.name=stays"];
-    assert!(k.watch_until(&server_pod, state, |state| state.ends_with(" true") && !state.starts_with('0')).is_some());
+    assert!(
+        k.watch_until(&server_pod, state, |state| state.ends_with(" true")
+            && !state.starts_with('0'))
+            .is_some()
+    );
 
     server.stop();
     assert_eq!(containerd.ctr(&["containers", "list", "-q"]), "", "every container is removed");
@@ -212,6 +297,7 @@ spec:
     let directories = Directories::new(fs::canonicalize(data.join("runtime")).unwrap());
     assert_eq!(leftovers::list(&directories), Vec::<String>::new());
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    let leftover: Vec<&str> = mounts.lines().filter(|line| line.contains(directory.path().to_str().unwrap())).collect();
+    let leftover: Vec<&str> =
+        mounts.lines().filter(|line| line.contains(directory.path().to_str().unwrap())).collect();
     assert!(leftover.is_empty(), "{leftover:#?}");
 }

@@ -19,7 +19,10 @@ struct Host {
 impl Host {
     fn new(time: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let host = Host { clock_library: piecework_crash::faults::build_library(directory.path()).unwrap(), directory };
+        let host = Host {
+            clock_library: piecework_crash::faults::build_library(directory.path()).unwrap(),
+            directory,
+        };
         host.set_clock(time);
         host
     }
@@ -41,11 +44,25 @@ impl Host {
     fn start_server(&self, arguments: &[&str]) -> (Server, Kubectl) {
         let directory = self.directory.path();
         let mut command = Command::new(fixture::PIECEWORK);
-        command.arg("server").env("LD_PRELOAD", &self.clock_library).env("PIECEWORK_CLOCK", directory.join("clock")).env("TZ", "UTC");
-        let server = Server::launch(command, &directory.join("data"), "127.0.0.1:0", &[&["--no-agent"], arguments].concat());
+        command
+            .arg("server")
+            .env("LD_PRELOAD", &self.clock_library)
+            .env("PIECEWORK_CLOCK", directory.join("clock"))
+            .env("TZ", "UTC");
+        let server = Server::launch(
+            command,
+            &directory.join("data"),
+            "127.0.0.1:0",
+            &[&["--no-agent"], arguments].concat(),
+        );
         let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
         // kubectl has the real time, at which the server's certificate may not be valid.
-        k.ok(&["config", "set-cluster", &k.jsonpath_of_config("{.clusters[0].name}"), "--insecure-skip-tls-verify"]);
+        k.ok(&[
+            "config",
+            "set-cluster",
+            &k.jsonpath_of_config("{.clusters[0].name}"),
+            "--insecure-skip-tls-verify",
+        ]);
         (server, k)
     }
 }
@@ -58,13 +75,21 @@ fn wait_for_event(k: &Kubectl, cron_job: &str, reason: &str) -> String {
 }
 
 fn wait_for_run(k: &Kubectl, cron_job: &str, time: &str) {
-    k.wait(&format!("jsonpath={{.status.lastScheduleTime}}={time}"), &format!("cronjob/{cron_job}"));
+    k.wait(
+        &format!("jsonpath={{.status.lastScheduleTime}}={time}"),
+        &format!("cronjob/{cron_job}"),
+    );
 }
 
 /// Returns the scheduled times of a CronJob's Jobs, oldest first.
 fn list_runs(k: &Kubectl, cron_job: &str) -> String {
     let jobs = format!(".items[?(@.metadata.ownerReferences[0].name=='{cron_job}')]");
-    k.jsonpath(&["jobs"], &format!(r"{{{jobs}.metadata.annotations.batch\.kubernetes\.io/cronjob-scheduled-timestamp}}"))
+    k.jsonpath(
+        &["jobs"],
+        &format!(
+            r"{{{jobs}.metadata.annotations.batch\.kubernetes\.io/cronjob-scheduled-timestamp}}"
+        ),
+    )
 }
 
 #[host_test(Program("cc"))]
@@ -76,8 +101,11 @@ fn an_edited_schedule_never_fires_for_a_time_before_the_edit() {
     ];
     for controller_is_down in [false, true] {
         let host = Host::new("2026-01-10T12:00:00Z");
-        let (mut server, mut k) = host.start_server(if controller_is_down { &["--no-controllers"] } else { &[] });
-        for (name, schedule) in [("schedule", "0 0 1 6 *"), ("zone", "0 22 * * *"), ("unchanged", "0 13 * * *")] {
+        let (mut server, mut k) =
+            host.start_server(if controller_is_down { &["--no-controllers"] } else { &[] });
+        for (name, schedule) in
+            [("schedule", "0 0 1 6 *"), ("zone", "0 22 * * *"), ("unchanged", "0 13 * * *")]
+        {
             k.ok(&["create", "cronjob", name, "--image=busybox", "--schedule", schedule]);
         }
         host.set_clock("2026-01-10T14:00:00Z");
@@ -108,7 +136,10 @@ fn an_edited_schedule_never_fires_for_a_time_before_the_edit() {
 fn create_nightly_cron_jobs(k: &Kubectl) {
     let manifest = include_str!("cases/cron-summer-time.yaml");
     k.apply(manifest);
-    k.apply(&manifest.replace("name: nightly", "name: once\n  annotations: {piecework.dev/daylight-saving: once-a-day}"));
+    k.apply(&manifest.replace(
+        "name: nightly",
+        "name: once\n  annotations: {piecework.dev/daylight-saving: once-a-day}",
+    ));
 }
 
 #[host_test(Program("cc"))]
@@ -123,7 +154,10 @@ fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
     server.kill();
     host.set_clock("2026-10-25T01:29:59Z");
     let (mut server, k) = host.start_server(&[]);
-    assert!(wait_for_event(&k, "nightly", "DaylightSavingRepeated").contains("2026-10-25 02:30 (Europe/Berlin)"));
+    assert!(
+        wait_for_event(&k, "nightly", "DaylightSavingRepeated")
+            .contains("2026-10-25 02:30 (Europe/Berlin)")
+    );
     assert!(wait_for_event(&k, "once", "DaylightSavingAdjusted").starts_with("Not starting"));
     wait_for_run(&k, "nightly", "2026-10-25T01:30:00Z");
     assert_eq!(list_runs(&k, "nightly"), "2026-10-25T02:30:00+02:00 2026-10-25T02:30:00+01:00");
@@ -139,9 +173,15 @@ fn a_skipped_time_gets_an_event_or_runs_by_annotation() {
     server.kill();
     host.set_clock("2026-03-29T12:00:00Z");
     let (mut server, k) = host.start_server(&[]);
-    assert!(wait_for_event(&k, "nightly", "DaylightSavingSkipped").contains("2026-03-29 02:30 (Europe/Berlin)"));
+    assert!(
+        wait_for_event(&k, "nightly", "DaylightSavingSkipped")
+            .contains("2026-03-29 02:30 (Europe/Berlin)")
+    );
     wait_for_run(&k, "once", "2026-03-29T01:00:00Z");
-    assert_eq!([list_runs(&k, "nightly"), list_runs(&k, "once")], ["", "2026-03-29T03:00:00+02:00"]);
+    assert_eq!(
+        [list_runs(&k, "nightly"), list_runs(&k, "once")],
+        ["", "2026-03-29T03:00:00+02:00"]
+    );
     server.kill();
 }
 

@@ -32,7 +32,10 @@ fn main() {
         }
         server
     };
-    suite::run(start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
+    suite::run(
+        start,
+        CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
+    );
 }
 
 fn file(example: &str, name: &str) -> PathBuf {
@@ -55,7 +58,8 @@ fn sorted_lines(text: &str) -> Vec<String> {
 
 /// Runs redis-cli against the Service in a new Pod and returns its output.
 fn redis(k: &Kubectl, pod: &str, command: &[&str]) -> String {
-    let mut arguments = vec!["run", pod, "--image=redis", "--restart=Never", "--", "redis-cli", "-h", "redis"];
+    let mut arguments =
+        vec!["run", pod, "--image=redis", "--restart=Never", "--", "redis-cli", "-h", "redis"];
     arguments.extend_from_slice(command);
     k.ok(&arguments);
     k.wait("jsonpath={.status.phase}=Succeeded", &format!("pod/{pod}"));
@@ -84,7 +88,10 @@ fn template_expansion(k: &Kubectl) {
         k.wait("condition=complete", &format!("job/process-item-{item}"));
     }
     let logs = k.ok(&["logs", "-l", "jobgroup=jobexample"]);
-    assert_eq!(sorted_lines(&logs), ["Processing item apple", "Processing item banana", "Processing item cherry"]);
+    assert_eq!(
+        sorted_lines(&logs),
+        ["Processing item apple", "Processing item banana", "Processing item cherry"]
+    );
 }
 
 fn queue_pod_per_item(k: &Kubectl) {
@@ -97,10 +104,18 @@ fn queue_pod_per_item(k: &Kubectl) {
 
 fn queue_variable_pods(k: &Kubectl) {
     start_queue(k, "queue-variable-pods", "job2");
-    k.ok(&["create", "configmap", "worker", &format!("--from-file={}", file("queue-variable-pods", "worker.sh").display())]);
+    k.ok(&[
+        "create",
+        "configmap",
+        "worker",
+        &format!("--from-file={}", file("queue-variable-pods", "worker.sh").display()),
+    ]);
     apply_file(k, "queue-variable-pods", "job.yaml");
     k.wait("condition=complete", "job/job-wq-2");
-    assert_eq!(k.jsonpath(&["pods", "-l", "job-name=job-wq-2"], "{.items[*].status.phase}"), "Succeeded Succeeded");
+    assert_eq!(
+        k.jsonpath(&["pods", "-l", "job-name=job-wq-2"], "{.items[*].status.phase}"),
+        "Succeeded Succeeded"
+    );
     assert_items_processed_once(k, "job2");
 }
 
@@ -108,7 +123,11 @@ fn static_assignment(k: &Kubectl) {
     apply_file(k, "static-assignment", "job.yaml");
     k.wait("condition=complete", "job/indexed-job");
     for (index, word) in ["oof", "rab", "zab", "xuq", "zyx"].iter().enumerate() {
-        let logs = k.ok(&["logs", "-l", &format!("job-name=indexed-job,batch.kubernetes.io/job-completion-index={index}")]);
+        let logs = k.ok(&[
+            "logs",
+            "-l",
+            &format!("job-name=indexed-job,batch.kubernetes.io/job-completion-index={index}"),
+        ]);
         assert_eq!(logs.trim(), *word);
     }
 }
@@ -116,8 +135,12 @@ fn static_assignment(k: &Kubectl) {
 fn pod_to_pod(k: &Kubectl) {
     apply_file(k, "pod-to-pod", "job.yaml");
     k.wait("condition=complete", "job/example-job");
-    let logs = k.ok(&["logs", "-l", "job-name=example-job,batch.kubernetes.io/job-completion-index=0"]);
-    assert_eq!(logs, "I am example-job-0.headless-svc.pod-to-pod.svc.cluster.local\nsum of squares: 14\n");
+    let logs =
+        k.ok(&["logs", "-l", "job-name=example-job,batch.kubernetes.io/job-completion-index=0"]);
+    assert_eq!(
+        logs,
+        "I am example-job-0.headless-svc.pod-to-pod.svc.cluster.local\nsum of squares: 14\n"
+    );
 }
 
 fn controller_pod(k: &Kubectl) {
@@ -133,7 +156,11 @@ fn adoption(k: &Kubectl) {
     apply_file(k, "adoption", "old.yaml");
     k.wait("jsonpath={.status.ready}=2", "job/old");
     let names = |owner: bool| {
-        let path = if owner { "{.items[*].metadata.ownerReferences[0].name}" } else { "{.items[*].metadata.uid}" };
+        let path = if owner {
+            "{.items[*].metadata.ownerReferences[0].name}"
+        } else {
+            "{.items[*].metadata.uid}"
+        };
         k.jsonpath(&["pods"], path)
     };
     let before = names(false);
@@ -141,6 +168,10 @@ fn adoption(k: &Kubectl) {
     k.ok(&["delete", "jobs/old", "--cascade=orphan"]);
     k.apply(&read("adoption", "new.yaml").replace("$UID", &uid));
     k.wait("jsonpath={.status.ready}=2", "job/new");
-    assert_eq!((names(false), names(true)), (before, "new new".to_owned()), "the same Pods, with another owner");
+    assert_eq!(
+        (names(false), names(true)),
+        (before, "new new".to_owned()),
+        "the same Pods, with another owner"
+    );
     k.ok(&["delete", "jobs/new"]);
 }

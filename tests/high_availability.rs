@@ -27,7 +27,13 @@ fn store_flag(etcd: &Etcd) -> String {
 fn unreachable_etcd_gives_one_line_error() {
     let directory = tempfile::tempdir().unwrap();
     let output = Command::new(PIECEWORK)
-        .args(["server", "--no-agent", "--listen=127.0.0.1:0", "--store=etcd=http://127.0.0.1:1", "--data-dir"])
+        .args([
+            "server",
+            "--no-agent",
+            "--listen=127.0.0.1:0",
+            "--store=etcd=http://127.0.0.1:1",
+            "--data-dir",
+        ])
         .arg(directory.path())
         .stdin(Stdio::null())
         .output()
@@ -43,17 +49,31 @@ fn etcd_with_client_certificates() {
     let directory = tempfile::tempdir().unwrap();
     let (tls, [ca, certificate, key]) = certificates(directory.path(), &["localhost", "127.0.0.1"]);
     let etcd = Etcd::start(1, Some(&tls));
-    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", &store_flag(&etcd), &ca, &certificate, &key]);
+    let server = Server::start_in(
+        &directory.path().join("data"),
+        &["--no-agent", &store_flag(&etcd), &ca, &certificate, &key],
+    );
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.ok(&["create", "configmap", "c", "--from-literal=a=b"]);
     assert_eq!(kubectl.jsonpath(&["configmap", "c"], "{.data.a}"), "b");
     let output = Command::new(PIECEWORK)
-        .args(["server", "--no-agent", "--listen=127.0.0.1:0", &store_flag(&etcd), &ca, "--data-dir"])
+        .args([
+            "server",
+            "--no-agent",
+            "--listen=127.0.0.1:0",
+            &store_flag(&etcd),
+            &ca,
+            "--data-dir",
+        ])
         .arg(directory.path().join("other"))
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    assert!(!output.status.success(), "a server without a client certificate was accepted: {}", text(&output));
+    assert!(
+        !output.status.success(),
+        "a server without a client certificate was accepted: {}",
+        text(&output)
+    );
 }
 
 /// Kills the leader of two servers during a Job with real containers. A third server then joins
@@ -66,34 +86,59 @@ fn completions_count_once_across_leader_failover() {
     // The first server has no agent, so it becomes leader before any Pod can run.
     let mut first = Server::start_in(&path("first"), &["--no-agent", &store_flag(&etcd)]);
     let kubectl = Kubectl::new(&newest_kubectl(), &first, "default");
-    kubectl.apply(&job("many", "  completions: 30\n  parallelism: 5\n  completionMode: Indexed\n", "Never", "exit 0"));
+    kubectl.apply(&job(
+        "many",
+        "  completions: 30\n  parallelism: 5\n  completionMode: Indexed\n",
+        "Never",
+        "exit 0",
+    ));
     kubectl.wait("jsonpath={.status.active}=5", "job/many");
     let token = kubectl.ok(&["create", "token", "default"]);
 
     import_busybox(&path("second"));
     let second = Server::start_in(&path("second"), &["--node-name=second", &store_flag(&etcd)]);
     let other = Kubectl::new(&newest_kubectl(), &second, "default");
-    let seen = other.watch_until(&["job", "--field-selector=metadata.name=many"], "{.status.succeeded}", |line| {
-        line.parse::<u32>().is_ok_and(|count| count >= 5)
-    });
+    let seen = other.watch_until(
+        &["job", "--field-selector=metadata.name=many"],
+        "{.status.succeeded}",
+        |line| line.parse::<u32>().is_ok_and(|count| count >= 5),
+    );
     assert!(seen.is_some());
     first.kill();
     let killed_at = tokio::time::Instant::now();
-    let lease = ["lease", "-n", "kube-system", "--field-selector=metadata.name=piecework-controllers"];
+    let lease =
+        ["lease", "-n", "kube-system", "--field-selector=metadata.name=piecework-controllers"];
     let transition = other.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
     println!("fail-over after {:.1} s", killed_at.elapsed().as_secs_f64());
     assert!(transition.is_some());
     other.wait("condition=complete", "job/many");
 
-    assert_eq!(other.jsonpath(&["job", "many"], "{.status.succeeded} {.status.failed} {.status.completedIndexes}"), "30  0-29");
+    assert_eq!(
+        other.jsonpath(
+            &["job", "many"],
+            "{.status.succeeded} {.status.failed} {.status.completedIndexes}"
+        ),
+        "30  0-29"
+    );
     assert_eq!(other.jsonpath(&["job", "many"], "{.status.uncountedTerminatedPods}"), "{}");
-    let pods = other.jsonpath(&["pods", "-l", "job-name=many"], "{range .items[*]}{.status.phase}{.metadata.finalizers}{\"\\n\"}{end}");
+    let pods = other.jsonpath(
+        &["pods", "-l", "job-name=many"],
+        "{range .items[*]}{.status.phase}{.metadata.finalizers}{\"\\n\"}{end}",
+    );
     assert_eq!(pods.lines().collect::<Vec<_>>(), vec!["Succeeded"; 30]);
 
     // All servers share their keys: the killed server's token stays valid, and a new server gets
     // the same CA.
     let whoami = Command::new("curl")
-        .args(["--silent", "--insecure", "--write-out", "%{http_code}", "--output", "/dev/null", "--header"])
+        .args([
+            "--silent",
+            "--insecure",
+            "--write-out",
+            "%{http_code}",
+            "--output",
+            "/dev/null",
+            "--header",
+        ])
         .args([&format!("Authorization: Bearer {}", token.trim()), &format!("{}/api", second.url)])
         .output()
         .unwrap();
@@ -121,8 +166,12 @@ fn backup_restore_and_copy_preserve_state() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let mut server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
-    let version =
-        |kubectl: &Kubectl, name: &str| kubectl.jsonpath(&["configmap", name], "{.metadata.resourceVersion}").parse::<u64>().unwrap();
+    let version = |kubectl: &Kubectl, name: &str| {
+        kubectl
+            .jsonpath(&["configmap", name], "{.metadata.resourceVersion}")
+            .parse::<u64>()
+            .unwrap()
+    };
     kubectl.ok(&["create", "configmap", "kept", "--from-literal=a=b"]);
     run(&["store", "backup", &path("backup"), "--data-dir", &path("data")]);
     kubectl.ok(&["create", "configmap", "later"]);
@@ -140,19 +189,41 @@ fn backup_restore_and_copy_preserve_state() {
     server.stop();
     // A second restore must not reuse revisions that agents saw after the first.
     let message = run(&["store", "restore", &path("backup"), "--data-dir", &path("again")]);
-    assert!(message.split([' ', ';']).filter_map(|word| word.parse::<u64>().ok()).any(|revision| revision > newest), "{message}");
+    assert!(
+        message
+            .split([' ', ';'])
+            .filter_map(|word| word.parse::<u64>().ok())
+            .any(|revision| revision > newest),
+        "{message}"
+    );
 
     let etcd = Etcd::start(1, None);
     let target = format!("etcd={}", etcd.urls()[0]);
-    let message = run(&["store", "copy", "--from", &format!("embedded:{}", path("restored")), "--to", &target]);
+    let message = run(&[
+        "store",
+        "copy",
+        "--from",
+        &format!("embedded:{}", path("restored")),
+        "--to",
+        &target,
+    ]);
     assert!(message.contains("copied and verified"), "{message}");
-    let mut server = Server::start_in(&directory.path().join("fresh"), &["--no-agent", &store_flag(&etcd)]);
+    let mut server =
+        Server::start_in(&directory.path().join("fresh"), &["--no-agent", &store_flag(&etcd)]);
     let moved = Kubectl::new(&newest_kubectl(), &server, "default");
     assert_eq!(moved.jsonpath(&["configmap", "kept"], "{.data.a}"), "b");
     assert!(version(&moved, "kept") > newest);
     // The token's signing key was carried through the backup and the copy.
     let status = Command::new("curl")
-        .args(["--silent", "--insecure", "--write-out", "%{http_code}", "--output", "/dev/null", "--header"])
+        .args([
+            "--silent",
+            "--insecure",
+            "--write-out",
+            "%{http_code}",
+            "--output",
+            "/dev/null",
+            "--header",
+        ])
         .args([&format!("Authorization: Bearer {}", token.trim()), &format!("{}/api", server.url)])
         .output()
         .unwrap();
@@ -161,10 +232,19 @@ fn backup_restore_and_copy_preserve_state() {
     let newest = version(&moved, "last");
     server.stop();
     // After a move to etcd, the stale embedded store is rejected.
-    Server::start_in(&directory.path().join("restored"), &["--no-agent", &store_flag(&etcd)]).stop();
+    Server::start_in(&directory.path().join("restored"), &["--no-agent", &store_flag(&etcd)])
+        .stop();
     for command in [&["store", "backup", &path("old")][..], &["server", "--no-agent"]] {
-        let rejection = Command::new(PIECEWORK).args(command).args(["--data-dir", &path("restored")]).output().unwrap();
-        assert!(!rejection.status.success() && text(&rejection).contains("has switched to etcd"), "{}", text(&rejection));
+        let rejection = Command::new(PIECEWORK)
+            .args(command)
+            .args(["--data-dir", &path("restored")])
+            .output()
+            .unwrap();
+        assert!(
+            !rejection.status.success() && text(&rejection).contains("has switched to etcd"),
+            "{}",
+            text(&rejection)
+        );
     }
     run(&["store", "copy", "--from", &target, "--to", &format!("embedded:{}", path("back"))]);
     let server = Server::start_in(&directory.path().join("back"), &["--no-agent"]);
@@ -175,7 +255,12 @@ fn backup_restore_and_copy_preserve_state() {
         .output()
         .unwrap();
     let message = String::from_utf8(rejection.stderr).unwrap();
-    assert!(!rejection.status.success() && message.contains("not empty") && message.trim_end().lines().count() == 1, "{message}");
+    assert!(
+        !rejection.status.success()
+            && message.contains("not empty")
+            && message.trim_end().lines().count() == 1,
+        "{message}"
+    );
 }
 
 /// Runs `piecework controllers` against a server without controllers, with only the permissions
@@ -190,16 +275,24 @@ fn standalone_controllers_need_only_their_rbac_role() {
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     let rbac = fixture::repository().join("deploy/kubernetes/rbac.yaml");
     kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
-    let manifests = kubectl.ok(&["kustomize", fixture::repository().join("deploy/kubernetes").to_str().unwrap()]);
+    let manifests = kubectl
+        .ok(&["kustomize", fixture::repository().join("deploy/kubernetes").to_str().unwrap()]);
     assert!(manifests.contains("kind: Deployment"), "{manifests}");
     let token = kubectl.ok(&["create", "token", "piecework-controllers", "-n", "piecework-system"]);
-    let ca = kubectl.ok(&["config", "view", "--raw", "-o", "jsonpath={.clusters[0].cluster.certificate-authority-data}"]);
+    let ca = kubectl.ok(&[
+        "config",
+        "view",
+        "--raw",
+        "-o",
+        "jsonpath={.clusters[0].cluster.certificate-authority-data}",
+    ]);
     let kubeconfig = directory.path().join("controllers");
     fs::write(
         &kubeconfig,
         format!(
-            "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters:\n- name: c\n  cluster: {{server: \"{}\", certificate-authority-data: {ca}}}\n\
-             users:\n- name: u\n  user: {{token: {}}}\ncontexts:\n- name: c\n  context: {{cluster: c, user: u}}\n",
+            "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters:\n- name: c\n  \
+             cluster: {{server: \"{}\", certificate-authority-data: {ca}}}\nusers:\n- name: u\n  \
+             user: {{token: {}}}\ncontexts:\n- name: c\n  context: {{cluster: c, user: u}}\n",
             server.url,
             token.trim()
         ),
@@ -209,7 +302,10 @@ fn standalone_controllers_need_only_their_rbac_role() {
     let start = |flags: &[&str]| {
         let stderr = fs::OpenOptions::new().create(true).append(true).open(&log).unwrap();
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", PIECEWORK, "controllers", "--kubeconfig"]).arg(&kubeconfig).args(flags);
+        command
+            .args(["--pdeathsig", "KILL", PIECEWORK, "controllers", "--kubeconfig"])
+            .arg(&kubeconfig)
+            .args(flags);
         command.stdin(Stdio::null()).stderr(stderr).spawn().unwrap()
     };
     let on_node = |name: &str, spec: &str| {
@@ -224,16 +320,36 @@ fn standalone_controllers_need_only_their_rbac_role() {
     assert_eq!(kubectl.jsonpath(&["job", "theirs"], "{.status}"), "{}");
     controllers.kill().unwrap();
     controllers.wait().unwrap();
-    assert!(!fs::read_to_string(&log).unwrap().contains("forbidden"), "{}", fs::read_to_string(&log).unwrap());
+    assert!(
+        !fs::read_to_string(&log).unwrap().contains("forbidden"),
+        "{}",
+        fs::read_to_string(&log).unwrap()
+    );
 
     let subject = "--serviceaccount=piecework-system:piecework-controllers";
-    kubectl.ok(&["create", "clusterrolebinding", "all-jobs", "--clusterrole=piecework-controllers-all-jobs", subject]);
+    kubectl.ok(&[
+        "create",
+        "clusterrolebinding",
+        "all-jobs",
+        "--clusterrole=piecework-controllers-all-jobs",
+        subject,
+    ]);
     let mut controllers = start(&["--all-jobs", "--leader-elect=false"]);
     kubectl.wait("condition=complete", "job/theirs");
-    kubectl.apply("apiVersion: batch/v1\nkind: CronJob\nmetadata: {name: tick}\nspec:\n  schedule: \"@every 1s\"\n  jobTemplate:\n    spec:\n      ttlSecondsAfterFinished: 0\n      template:\n        spec:\n          nodeName: here\n          restartPolicy: Never\n          containers: [{name: c, image: busybox, command: [\"true\"]}]\n");
+    kubectl.apply(
+        "apiVersion: batch/v1\nkind: CronJob\nmetadata: {name: tick}\nspec:\n  \
+         schedule: \"@every 1s\"\n  jobTemplate:\n    spec:\n      \
+         ttlSecondsAfterFinished: 0\n      template:\n        spec:\n          \
+         nodeName: here\n          restartPolicy: Never\n          \
+         containers: [{name: c, image: busybox, command: [\"true\"]}]\n",
+    );
     kubectl.wait("jsonpath={.status.lastSuccessfulTime}", "cronjob/tick");
     kubectl.ok(&["delete", "cronjob", "tick"]);
     controllers.kill().unwrap();
     controllers.wait().unwrap();
-    assert!(!fs::read_to_string(&log).unwrap().contains("forbidden"), "{}", fs::read_to_string(&log).unwrap());
+    assert!(
+        !fs::read_to_string(&log).unwrap().contains("forbidden"),
+        "{}",
+        fs::read_to_string(&log).unwrap()
+    );
 }

@@ -10,7 +10,7 @@ use std::{fs, path::Path};
 use fixture::{
     Kubectl, Server, import_busybox, job, newest_kubectl,
     objects::{conditions, object, pods, terminated, time},
-    with_host_path, suite, text,
+    suite, text, with_host_path,
 };
 use jiff::SignedDuration;
 use serde_json::Value;
@@ -24,7 +24,10 @@ const CHECKS: &[(&str, Check)] = &[
     ("backoff limit applies per index", backoff_limit_applies_per_index),
     ("max failed indexes fails the job", max_failed_indexes_fails_the_job),
     ("policy failed replaces after termination", policy_failed_replaces_after_termination),
-    ("policy terminating or failed replaces immediately", policy_terminating_or_failed_replaces_immediately),
+    (
+        "policy terminating or failed replaces immediately",
+        policy_terminating_or_failed_replaces_immediately,
+    ),
     ("a resumed job keeps its failures", a_resumed_job_keeps_its_failures),
     ("pods are adopted and released", pods_are_adopted_and_released),
     ("an ignored disruption does not count", an_ignored_disruption_does_not_count),
@@ -47,7 +50,8 @@ fn main() {
 
 /// Sets a Job's backoff to half a second.
 fn with_short_backoff(manifest: &str) -> String {
-    let annotations = "  annotations: {piecework.dev/backoff-base: 500ms, piecework.dev/backoff-cap: 500ms}\nspec:\n";
+    let annotations = "  annotations: {piecework.dev/backoff-base: 500ms, \
+         piecework.dev/backoff-cap: 500ms}\nspec:\n";
     manifest.replacen("spec:\n", annotations, 1)
 }
 
@@ -62,7 +66,12 @@ fn number(value: &Value) -> i64 {
 /// Returns a Job's (active, succeeded, failed, terminating) counts.
 fn pod_counts(k: &Kubectl, job: &str) -> (i64, i64, i64, i64) {
     let status = &object(k, &["job", job])["status"];
-    (number(&status["active"]), number(&status["succeeded"]), number(&status["failed"]), number(&status["terminating"]))
+    (
+        number(&status["active"]),
+        number(&status["succeeded"]),
+        number(&status["failed"]),
+        number(&status["terminating"]),
+    )
 }
 
 /// Worked case 2.
@@ -71,7 +80,10 @@ fn retries_wait_10_then_20_seconds(k: &Kubectl, _: &Path) {
     k.wait("condition=failed", "job/bad");
     let pods = pods(k, "bad");
     let gap = |earlier: usize| {
-        let (end, next) = (time(&terminated(&pods[earlier])["finishedAt"]), time(&pods[earlier + 1]["metadata"]["creationTimestamp"]));
+        let (end, next) = (
+            time(&terminated(&pods[earlier])["finishedAt"]),
+            time(&pods[earlier + 1]["metadata"]["creationTimestamp"]),
+        );
         next.duration_since(end).as_secs()
     };
     assert_eq!(pods.len(), 3);
@@ -79,18 +91,30 @@ fn retries_wait_10_then_20_seconds(k: &Kubectl, _: &Path) {
     assert!((9..20).contains(&gap(0)) && (19..40).contains(&gap(1)), "{} {}", gap(0), gap(1));
     assert_eq!(
         conditions(k, "bad"),
-        [("FailureTarget".into(), "BackoffLimitExceeded".into()), ("Failed".into(), "BackoffLimitExceeded".into())]
+        [
+            ("FailureTarget".into(), "BackoffLimitExceeded".into()),
+            ("Failed".into(), "BackoffLimitExceeded".into())
+        ]
     );
     assert_eq!(pod_counts(k, "bad"), (0, 0, 3, 0));
     assert!(object(k, &["job", "bad"])["status"]["completionTime"].is_null());
-    assert!(pods.iter().all(|pod| pod["status"]["phase"] == "Failed" && pod["metadata"]["finalizers"].is_null()));
+    assert!(
+        pods.iter().all(
+            |pod| pod["status"]["phase"] == "Failed" && pod["metadata"]["finalizers"].is_null()
+        )
+    );
     assert!(pods.iter().all(|pod| terminated(pod)["exitCode"] == 3));
 }
 
 /// Worked case 3.
 fn work_queue_starts_no_pods_after_a_success(k: &Kubectl, shared: &Path) {
-    let script = "mkdir /shared/first && exit 0; until test -e /shared/go; do sleep 0.1; done; ! mkdir /shared/second";
-    k.apply(&with_host_path(shared, "/shared", &job("queue", "  parallelism: 4\n  backoffLimit: 1\n", "Never", script)));
+    let script = "mkdir /shared/first && exit 0; until test -e /shared/go; do sleep 0.1; done; \
+         ! mkdir /shared/second";
+    k.apply(&with_host_path(
+        shared,
+        "/shared",
+        &job("queue", "  parallelism: 4\n  backoffLimit: 1\n", "Never", script),
+    ));
     k.wait("jsonpath={.status.succeeded}=1", "job/queue");
     k.wait("jsonpath={.status.ready}=3", "job/queue");
     assert_eq!(pod_counts(k, "queue"), (3, 1, 0, 0));
@@ -102,27 +126,46 @@ fn work_queue_starts_no_pods_after_a_success(k: &Kubectl, shared: &Path) {
 
 /// Worked case 5.
 fn backoff_limit_applies_per_index(k: &Kubectl, _: &Path) {
-    let spec = "  completions: 6\n  parallelism: 6\n  completionMode: Indexed\n  backoffLimitPerIndex: 2\n";
-    let script = "echo $JOB_COMPLETION_INDEX $(hostname); case $JOB_COMPLETION_INDEX in 0|3) exit 1;; esac";
+    let spec = "  completions: 6\n  parallelism: 6\n  completionMode: Indexed\n  \
+         backoffLimitPerIndex: 2\n";
+    let script =
+        "echo $JOB_COMPLETION_INDEX $(hostname); case $JOB_COMPLETION_INDEX in 0|3) exit 1;; esac";
     k.apply(&with_short_backoff(&job("indexed", spec, "Never", script)));
     k.wait("condition=failed", "job/indexed");
     let status = object(k, &["job", "indexed"])["status"].clone();
-    assert_eq!((&status["completedIndexes"], &status["failedIndexes"]), (&Value::from("1,2,4,5"), &Value::from("0,3")));
+    assert_eq!(
+        (&status["completedIndexes"], &status["failedIndexes"]),
+        (&Value::from("1,2,4,5"), &Value::from("0,3"))
+    );
     assert_eq!(pod_counts(k, "indexed"), (0, 4, 6, 0));
     assert_eq!(conditions(k, "indexed")[1], ("Failed".into(), "FailedIndexes".into()));
-    let mut index_zero_pods = object(k, &["pods", "-l", "batch.kubernetes.io/job-completion-index=0"])["items"].as_array().unwrap().clone();
+    let mut index_zero_pods =
+        object(k, &["pods", "-l", "batch.kubernetes.io/job-completion-index=0"])["items"]
+            .as_array()
+            .unwrap()
+            .clone();
     index_zero_pods.sort_by_key(|pod| terminated(pod)["startedAt"].as_str().unwrap().to_owned());
-    let mut counts: Vec<&str> =
-        index_zero_pods.iter().map(|pod| pod["metadata"]["annotations"]["batch.kubernetes.io/job-index-failure-count"].as_str().unwrap()).collect();
+    let mut counts: Vec<&str> = index_zero_pods
+        .iter()
+        .map(|pod| {
+            pod["metadata"]["annotations"]["batch.kubernetes.io/job-index-failure-count"]
+                .as_str()
+                .unwrap()
+        })
+        .collect();
     // Two starts may share a second.
     counts.sort_unstable();
     assert_eq!(counts, ["0", "1", "2"]);
-    assert_eq!(k.ok(&["logs", "-l", "job-name=indexed,batch.kubernetes.io/job-completion-index=5"]), "5 indexed-5\n");
+    assert_eq!(
+        k.ok(&["logs", "-l", "job-name=indexed,batch.kubernetes.io/job-completion-index=5"]),
+        "5 indexed-5\n"
+    );
 }
 
 /// Worked case 6.
 fn max_failed_indexes_fails_the_job(k: &Kubectl, _: &Path) {
-    let spec = "  completions: 8\n  parallelism: 1\n  completionMode: Indexed\n  backoffLimitPerIndex: 0\n  maxFailedIndexes: 1\n";
+    let spec = "  completions: 8\n  parallelism: 1\n  completionMode: Indexed\n  \
+         backoffLimitPerIndex: 0\n  maxFailedIndexes: 1\n";
     k.apply(&job("strict", spec, "Never", "exit 1"));
     k.wait("condition=failed", "job/strict");
     assert_eq!(pods(k, "strict").len(), 2);
@@ -134,9 +177,14 @@ fn max_failed_indexes_fails_the_job(k: &Kubectl, _: &Path) {
 /// Creates a Job and deletes its Pod, which keeps terminating until `go` exists and then fails.
 /// Returns the Pod's name.
 fn start_terminating_pod(k: &Kubectl, shared: &Path, policy: &str) -> String {
-    let script = "trap 'until test -e /shared/go; do sleep 0.1; done; exit 1' TERM; while :; do sleep 1 & wait $!; done";
+    let script = "trap 'until test -e /shared/go; do sleep 0.1; done; exit 1' TERM; while :; \
+         do sleep 1 & wait $!; done";
     let manifest = job("slow", &format!("  podReplacementPolicy: {policy}\n"), "Never", script);
-    k.apply(&with_host_path(shared, "/shared", &manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 100")));
+    k.apply(&with_host_path(
+        shared,
+        "/shared",
+        &manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 100"),
+    ));
     k.wait("jsonpath={.status.ready}=1", "job/slow");
     let pod = name(&pods(k, "slow")[0]);
     k.ok(&["delete", "pod", &pod, "--wait=false"]);
@@ -153,7 +201,8 @@ fn policy_failed_replaces_after_termination(k: &Kubectl, shared: &Path) {
     k.wait("jsonpath={.status.failed}=1", "job/slow");
     k.wait("jsonpath={.status.ready}=1", "job/slow");
     assert_eq!(pod_counts(k, "slow"), (1, 0, 1, 0));
-    let replacements: Vec<String> = pods(k, "slow").iter().map(name).filter(|pod| *pod != first).collect();
+    let replacements: Vec<String> =
+        pods(k, "slow").iter().map(name).filter(|pod| *pod != first).collect();
     assert_eq!(replacements.len(), 1);
     // Wait for the Pods, which need the shared directory to exit.
     k.ok(&["delete", "job", "slow", "--cascade=foreground"]);
@@ -178,7 +227,11 @@ fn policy_terminating_or_failed_replaces_immediately(k: &Kubectl, shared: &Path)
 fn a_resumed_job_keeps_its_failures(k: &Kubectl, shared: &Path) {
     let spec = "  parallelism: 3\n  completions: 6\n  activeDeadlineSeconds: 1000\n";
     let script = "mkdir /shared/first && exit 1; exec sleep 1000";
-    k.apply(&with_host_path(shared, "/shared", &with_short_backoff(&job("held", spec, "Never", script))));
+    k.apply(&with_host_path(
+        shared,
+        "/shared",
+        &with_short_backoff(&job("held", spec, "Never", script)),
+    ));
     k.wait("jsonpath={.status.failed}=1", "job/held");
     k.wait("jsonpath={.status.ready}=3", "job/held");
     let start_time = object(k, &["job", "held"])["status"]["startTime"].clone();
@@ -193,9 +246,15 @@ fn a_resumed_job_keeps_its_failures(k: &Kubectl, shared: &Path) {
     let status = object(k, &["job", "held"])["status"].clone();
     assert!(time(&status["startTime"]) >= time(&start_time), "{status}");
     let condition = &status["conditions"][0];
-    assert_eq!((&condition["status"], &condition["reason"]), (&Value::from("False"), &Value::from("JobResumed")));
+    assert_eq!(
+        (&condition["status"], &condition["reason"]),
+        (&Value::from("False"), &Value::from("JobResumed"))
+    );
     for reason in ["Suspended", "Resumed"] {
-        let events = object(k, &["events", "--field-selector", &format!("reason={reason},involvedObject.name=held")]);
+        let events = object(
+            k,
+            &["events", "--field-selector", &format!("reason={reason},involvedObject.name=held")],
+        );
         assert_eq!(events["items"].as_array().unwrap().len(), 1, "{reason}");
     }
     k.ok(&["delete", "job", "held"]);
@@ -206,22 +265,42 @@ fn pods_are_adopted_and_released(k: &Kubectl, _: &Path) {
     k.apply(&job("keeper", "", "Never", "exec sleep 1000"));
     k.wait("jsonpath={.status.ready}=1", "job/keeper");
     let first = name(&pods(k, "keeper")[0]);
-    k.ok(&["patch", "pod", &first, "--type=merge", "-p", r#"{"metadata":{"ownerReferences":null,"finalizers":null}}"#]);
+    k.ok(&[
+        "patch",
+        "pod",
+        &first,
+        "--type=merge",
+        "-p",
+        r#"{"metadata":{"ownerReferences":null,"finalizers":null}}"#,
+    ]);
     k.wait(
-        "jsonpath={.metadata.ownerReferences[0].kind} {.metadata.finalizers[0]}=Job batch.kubernetes.io/job-tracking",
+        "jsonpath={.metadata.ownerReferences[0].kind} {.metadata.finalizers[0]}=Job \
+         batch.kubernetes.io/job-tracking",
         &format!("pod/{first}"),
     );
     assert_eq!(pods(k, "keeper").len(), 1);
-    let label_removals = ["controller-uid-", "batch.kubernetes.io/controller-uid-", "job-name-", "batch.kubernetes.io/job-name-"];
+    let label_removals = [
+        "controller-uid-",
+        "batch.kubernetes.io/controller-uid-",
+        "job-name-",
+        "batch.kubernetes.io/job-name-",
+    ];
     k.ok(&[&["label", "pod", &first][..], &label_removals].concat());
     let selector = ["pods", &format!("--field-selector=metadata.name={first}")];
     let owners = "{range .metadata.ownerReferences[*]}{.kind}{end}|{.metadata.finalizers}";
     assert_eq!(k.watch_until(&selector, owners, |line| line == "|").as_deref(), Some("|"));
     k.wait("jsonpath={.status.ready}=1", "job/keeper");
     let replacements = pods(k, "keeper");
-    assert!(replacements.len() == 1 && name(&replacements[0]) != first, "the released Pod is replaced");
+    assert!(
+        replacements.len() == 1 && name(&replacements[0]) != first,
+        "the released Pod is replaced"
+    );
     let released = object(k, &["pod", &first]);
-    assert!(released["status"]["phase"] == "Running" && released["metadata"]["deletionTimestamp"].is_null(), "the released Pod keeps running");
+    assert!(
+        released["status"]["phase"] == "Running"
+            && released["metadata"]["deletionTimestamp"].is_null(),
+        "the released Pod keeps running"
+    );
     k.ok(&["delete", "pod", &first]);
     k.ok(&["delete", "job", "keeper"]);
 }
@@ -230,8 +309,7 @@ fn pods_are_adopted_and_released(k: &Kubectl, _: &Path) {
 fn disrupt(k: &Kubectl, job: &str) {
     k.wait("jsonpath={.status.ready}=1", &format!("job/{job}"));
     let pod = name(&pods(k, job)[0]);
-    let condition =
-        r#"{"status":{"conditions":[{"type":"DisruptionTarget","status":"True","reason":"EvictionByEvictionAPI","message":"test"}]}}"#;
+    let condition = r#"{"status":{"conditions":[{"type":"DisruptionTarget","status":"True","reason":"EvictionByEvictionAPI","message":"test"}]}}"#;
     k.ok(&["patch", "pod", &pod, "--subresource=status", "-p", condition]);
     k.ok(&["delete", "pod", &pod]);
 }
@@ -240,7 +318,8 @@ const FIRST_POD_BLOCKS: &str = "mkdir /shared/first && exec sleep 1000; exit 0";
 
 /// Worked case 13.
 fn an_ignored_disruption_does_not_count(k: &Kubectl, shared: &Path) {
-    let rule = "  podFailurePolicy:\n    rules:\n    - {action: Ignore, onPodConditions: [{type: DisruptionTarget}]}\n";
+    let rule = "  podFailurePolicy:\n    rules:\n    - {action: Ignore, onPodConditions: [{type: \
+         DisruptionTarget}]}\n";
     let manifest = job("patient", &format!("  backoffLimit: 0\n{rule}"), "Never", FIRST_POD_BLOCKS);
     k.apply(&with_host_path(shared, "/shared", &with_short_backoff(&manifest)));
     disrupt(k, "patient");
@@ -250,7 +329,11 @@ fn an_ignored_disruption_does_not_count(k: &Kubectl, shared: &Path) {
 
 /// Worked case 13.
 fn a_disruption_counts_without_a_rule(k: &Kubectl, shared: &Path) {
-    k.apply(&with_host_path(shared, "/shared", &job("touchy", "  backoffLimit: 0\n", "Never", FIRST_POD_BLOCKS)));
+    k.apply(&with_host_path(
+        shared,
+        "/shared",
+        &job("touchy", "  backoffLimit: 0\n", "Never", FIRST_POD_BLOCKS),
+    ));
     disrupt(k, "touchy");
     k.wait("condition=failed", "job/touchy");
     assert_eq!(pod_counts(k, "touchy"), (0, 0, 1, 0));
@@ -259,7 +342,12 @@ fn a_disruption_counts_without_a_rule(k: &Kubectl, shared: &Path) {
 
 /// Worked case 14.
 fn externally_managed_job_is_not_reconciled(k: &Kubectl, _: &Path) {
-    k.apply(&job("theirs", "  managedBy: example.com/elsewhere\n  activeDeadlineSeconds: 1\n", "Never", "true"));
+    k.apply(&job(
+        "theirs",
+        "  managedBy: example.com/elsewhere\n  activeDeadlineSeconds: 1\n",
+        "Never",
+        "true",
+    ));
     // Once a later Job has hit a longer deadline, the controller has had time to act on the first.
     k.apply(&job("ours", "  activeDeadlineSeconds: 2\n", "Never", "exec sleep 1000"));
     k.wait("condition=failed", "job/ours");
@@ -271,13 +359,29 @@ fn externally_managed_job_is_not_reconciled(k: &Kubectl, _: &Path) {
 /// Worked case 15.
 fn index_reruns_after_scaling_down_and_up(k: &Kubectl, _: &Path) {
     let script = "case $JOB_COMPLETION_INDEX in 0|4) exit 0;; *) exec sleep 1000;; esac";
-    k.apply(&job("elastic", "  completions: 5\n  parallelism: 5\n  completionMode: Indexed\n", "Never", script));
+    k.apply(&job(
+        "elastic",
+        "  completions: 5\n  parallelism: 5\n  completionMode: Indexed\n",
+        "Never",
+        script,
+    ));
     k.wait("jsonpath={.status.completedIndexes}=0,4", "job/elastic");
-    let count_index_four_pods =
-        || object(k, &["pods", "-l", "job-name=elastic,batch.kubernetes.io/job-completion-index=4"])["items"].as_array().unwrap().len();
+    let count_index_four_pods = || {
+        object(
+            k,
+            &["pods", "-l", "job-name=elastic,batch.kubernetes.io/job-completion-index=4"]
+        )["items"].as_array().unwrap().len()
+    };
     assert_eq!(count_index_four_pods(), 1);
-    let resize =
-        |size: u32| k.ok(&["patch", "job", "elastic", "-p", &format!(r#"{{"spec":{{"completions":{size},"parallelism":{size}}}}}"#)]);
+    let resize = |size: u32| {
+        k.ok(&[
+            "patch",
+            "job",
+            "elastic",
+            "-p",
+            &format!(r#"{{"spec":{{"completions":{size},"parallelism":{size}}}}}"#),
+        ])
+    };
     let rejection = k.fails(&["patch", "job", "elastic", "-p", r#"{"spec":{"completions":3}}"#]);
     assert!(rejection.contains("spec.completions"), "{rejection}");
     resize(3);
@@ -293,9 +397,14 @@ fn index_reruns_after_scaling_down_and_up(k: &Kubectl, _: &Path) {
 /// Worked case 16.
 fn deleting_finished_pods_changes_no_count(k: &Kubectl, shared: &Path) {
     let script = "mkdir /shared/first && exit 0; until test -e /shared/go; do sleep 0.1; done";
-    k.apply(&with_host_path(shared, "/shared", &job("tidy", "  completions: 2\n", "Never", script)));
+    k.apply(&with_host_path(
+        shared,
+        "/shared",
+        &job("tidy", "  completions: 2\n", "Never", script),
+    ));
     k.wait("jsonpath={.status.succeeded} {.status.ready}=1 1", "job/tidy");
-    let first = pods(k, "tidy").iter().find(|pod| pod["status"]["phase"] == "Succeeded").map(name).unwrap();
+    let first =
+        pods(k, "tidy").iter().find(|pod| pod["status"]["phase"] == "Succeeded").map(name).unwrap();
     k.ok(&["delete", "pod", &first]);
     assert_eq!(pod_counts(k, "tidy"), (1, 1, 0, 0));
     fs::write(shared.join("go"), "").unwrap();
@@ -318,7 +427,8 @@ fn missed_schedules_create_one_job(_: &Kubectl, shared: &Path) {
     let latest = now.as_second().div_euclid(60) - 2;
     let schedule = format!("--schedule={}-59/5 * * * *", latest.rem_euclid(5));
     k.ok(&["create", "cronjob", "late", "--image=busybox", &schedule, "--", "true"]);
-    let status = format!(r#"{{"status":{{"lastScheduleTime":"{}"}}}}"#, now - SignedDuration::from_hours(2));
+    let status =
+        format!(r#"{{"status":{{"lastScheduleTime":"{}"}}}}"#, now - SignedDuration::from_hours(2));
     k.ok(&["patch", "cronjob", "late", "--subresource=status", "--type=merge", "-p", &status]);
     server.kill();
     let mut server = Server::start_in(&data, &[]);
@@ -329,7 +439,11 @@ fn missed_schedules_create_one_job(_: &Kubectl, shared: &Path) {
     k.wait("jsonpath={.status.lastSuccessfulTime}", "cronjob/late");
     let last = time(&object(&k, &["cronjob", "late"])["status"]["lastScheduleTime"]);
     assert_eq!(last.as_second(), latest * 60);
-    assert_eq!(object(&k, &["jobs"])["items"].as_array().unwrap().len(), 1, "one Job covers all missed schedules");
+    assert_eq!(
+        object(&k, &["jobs"])["items"].as_array().unwrap().len(),
+        1,
+        "one Job covers all missed schedules"
+    );
     server.stop();
 }
 
@@ -337,15 +451,29 @@ fn missed_schedules_create_one_job(_: &Kubectl, shared: &Path) {
 fn quota(k: &Kubectl, shared: &Path) {
     k.ok(&["create", "quota", "few", "--hard=pods=2"]);
     let script = "until test -e /shared/go; do sleep 0.1; done";
-    k.apply(&with_host_path(shared, "/shared", &job("wide", "  parallelism: 5\n  completions: 5\n", "Never", script)));
+    k.apply(&with_host_path(
+        shared,
+        "/shared",
+        &job("wide", "  parallelism: 5\n  completions: 5\n", "Never", script),
+    ));
     k.wait("jsonpath={.status.ready}=2", "job/wide");
-    let rejection = k.watch_until(&["events"], "{.reason}: {.message}", |line| line.starts_with("FailedCreate"));
+    let rejection = k
+        .watch_until(&["events"], "{.reason}: {.message}", |line| line.starts_with("FailedCreate"));
     let rejection = rejection.unwrap();
     let expected = "FailedCreate: Error creating: pods \"wide-";
-    assert!(rejection.starts_with(expected) && rejection.contains("exceeded quota: few, requested: pods=1"), "{rejection}");
+    assert!(
+        rejection.starts_with(expected)
+            && rejection.contains("exceeded quota: few, requested: pods=1"),
+        "{rejection}"
+    );
     assert_eq!(pods(k, "wide").len(), 2);
     let rejection = k.output(&["run", "more", "--image=busybox"]);
-    assert!(text(&rejection).contains("exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2"), "{}", text(&rejection));
+    assert!(
+        text(&rejection)
+            .contains("exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2"),
+        "{}",
+        text(&rejection)
+    );
     // Finished Pods release their quota.
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/wide");
@@ -371,7 +499,10 @@ fn metrics(k: &Kubectl, _: &Path) {
         ("ttl_after_finished_controller_job_deletion_duration_seconds", "histogram"),
         ("cronjob_controller_job_creation_skew_duration_seconds", "histogram"),
     ] {
-        assert!(exposition.lines().any(|line| line == format!("# TYPE {name} {kind}")), "{name} in\n{exposition}");
+        assert!(
+            exposition.lines().any(|line| line == format!("# TYPE {name} {kind}")),
+            "{name} in\n{exposition}"
+        );
     }
     let finished = "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"\",result=\"succeeded\"} ";
     assert!(exposition.lines().any(|line| line.starts_with(finished)), "{exposition}");

@@ -58,12 +58,21 @@ fn main() {
         }
         server
     };
-    suite::run(start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
+    suite::run(
+        start,
+        CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
+    );
 }
 
 fn fixed_completion_count(k: &Kubectl) {
     let mut watch = k
-        .command(&["get", "jobs", "-w", "-o", "jsonpath={.status.active} {.status.succeeded} {.status.completionTime}{\"\\n\"}"])
+        .command(&[
+            "get",
+            "jobs",
+            "-w",
+            "-o",
+            "jsonpath={.status.active} {.status.succeeded} {.status.completionTime}{\"\\n\"}",
+        ])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -84,29 +93,43 @@ fn fixed_completion_count(k: &Kubectl) {
     watch.wait().unwrap();
     assert_eq!(max_active, 3);
     let status = object(k, &["job", "seven"])["status"].clone();
-    assert_eq!((&status["succeeded"], status["active"].as_i64().unwrap_or(0)), (&Value::from(7), 0));
+    assert_eq!(
+        (&status["succeeded"], status["active"].as_i64().unwrap_or(0)),
+        (&Value::from(7), 0)
+    );
     assert_eq!(
         conditions(k, "seven"),
-        [("SuccessCriteriaMet".into(), "CompletionsReached".into()), ("Complete".into(), "CompletionsReached".into())]
+        [
+            ("SuccessCriteriaMet".into(), "CompletionsReached".into()),
+            ("Complete".into(), "CompletionsReached".into())
+        ]
     );
     assert_eq!(status["completionTime"], status["conditions"][1]["lastTransitionTime"]);
     let pods = pods(k, "seven");
     assert_eq!(pods.len(), 7);
-    assert!(pods.iter().all(|pod| pod["metadata"]["finalizers"].is_null() && pod["status"]["phase"] == "Succeeded"));
+    assert!(pods.iter().all(
+        |pod| pod["metadata"]["finalizers"].is_null() && pod["status"]["phase"] == "Succeeded"
+    ));
 }
 
 /// Waits until the Job is deleted, which may have happened already.
 fn wait_for_deletion(k: &Kubectl, job: &str) {
     let output = k.output(&["wait", "--for=delete", &format!("job/{job}"), "--timeout=60s"]);
     // kubectl before 1.21 fails if the object is already gone.
-    assert!(output.status.success() || text(&output).contains("no matching resources found"), "{}", text(&output));
+    assert!(
+        output.status.success() || text(&output).contains("no matching resources found"),
+        "{}",
+        text(&output)
+    );
 }
 
 fn ttl_after_finished(k: &Kubectl) {
     // The example from the Jobs page, with a local image.
-    let example = fs::read_to_string(fixture::repository().join("examples/pi-with-ttl.yaml")).unwrap();
-    let manifest =
-        example.replace("image: perl", "image: busybox").replace(r#"["perl",  "-Mbignum=bpi", "-wle", "print bpi(2000)"]"#, "[\"true\"]");
+    let example =
+        fs::read_to_string(fixture::repository().join("examples/pi-with-ttl.yaml")).unwrap();
+    let manifest = example
+        .replace("image: perl", "image: busybox")
+        .replace(r#"["perl",  "-Mbignum=bpi", "-wle", "print bpi(2000)"]"#, "[\"true\"]");
     k.apply(&manifest);
     k.wait("condition=complete", "job/pi-with-ttl");
     assert_eq!(object(k, &["job", "pi-with-ttl"])["spec"]["ttlSecondsAfterFinished"], 100);
@@ -136,22 +159,37 @@ fn ttl_zero_stays_visible(k: &Kubectl) {
 fn custom_backoff(k: &Kubectl) {
     let annotated = |value: &str| {
         let manifest = job("quick", "  backoffLimit: 3\n", "Never", "exit 1");
-        let annotations = format!("  annotations: {{piecework.dev/backoff-base: {value}, piecework.dev/backoff-cap: 3s}}\nspec:\n");
+        let annotations = format!(
+            "  annotations: {{piecework.dev/backoff-base: {value}, piecework.dev/backoff-cap: \
+             3s}}\nspec:\n"
+        );
         manifest.replacen("spec:\n", &annotations, 1)
     };
     let rejection = k.with_manifest(&["create", "-f", "-"], &annotated("soon"));
-    assert!(text(&rejection).contains("metadata.annotations[piecework.dev/backoff-base]: Invalid value: \"soon\""), "{}", text(&rejection));
+    assert!(
+        text(&rejection)
+            .contains("metadata.annotations[piecework.dev/backoff-base]: Invalid value: \"soon\""),
+        "{}",
+        text(&rejection)
+    );
     k.apply(&annotated("2s"));
     k.wait("condition=failed", "job/quick");
     let pods = pods(k, "quick");
     let gaps: Vec<i64> = pods
         .windows(2)
-        .map(|pair| time(&pair[1]["metadata"]["creationTimestamp"]).duration_since(time(&terminated(&pair[0])["finishedAt"])).as_secs())
+        .map(|pair| {
+            time(&pair[1]["metadata"]["creationTimestamp"])
+                .duration_since(time(&terminated(&pair[0])["finishedAt"]))
+                .as_secs()
+        })
         .collect();
     assert_eq!(gaps.len(), 3);
     // 2 s, then 4 s and 8 s capped at 3 s. The upper bound allows for a busy host but excludes the
     // default delays.
-    assert!(gaps.iter().zip([2, 3, 3]).all(|(gap, minimum)| (minimum..10).contains(gap)), "{gaps:?}");
+    assert!(
+        gaps.iter().zip([2, 3, 3]).all(|(gap, minimum)| (minimum..10).contains(gap)),
+        "{gaps:?}"
+    );
 }
 
 fn work_queue(k: &Kubectl) {
@@ -176,12 +214,23 @@ fn parallelism_changes(k: &Kubectl) {
     // Pods deleted by a scale-down do not count as failures.
     assert_eq!(object(k, &["job", "paused"])["status"]["failed"], Value::Null);
     // A terminated Pod may not have been removed from the store yet.
-    assert_eq!(pods(k, "paused").iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).count(), 1);
+    assert_eq!(
+        pods(k, "paused")
+            .iter()
+            .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
+            .count(),
+        1
+    );
     k.ok(&["delete", "job", "paused"]);
 }
 
 fn suspend_and_resume(k: &Kubectl) {
-    k.apply(&job("held", "  suspend: true\n  parallelism: 2\n  completions: 2\n  activeDeadlineSeconds: 60\n", "Never", "sleep 1"));
+    k.apply(&job(
+        "held",
+        "  suspend: true\n  parallelism: 2\n  completions: 2\n  activeDeadlineSeconds: 60\n",
+        "Never",
+        "sleep 1",
+    ));
     k.wait("jsonpath={.status.conditions[?(@.type==\"Suspended\")].status}=True", "job/held");
     let status = object(k, &["job", "held"])["status"].clone();
     assert!(pods(k, "held").is_empty() && status["startTime"].is_null(), "{status}");
@@ -192,7 +241,9 @@ fn suspend_and_resume(k: &Kubectl) {
 
 /// Worked case 7.
 fn fail_index(k: &Kubectl) {
-    let spec = "  completions: 3\n  parallelism: 3\n  completionMode: Indexed\n  backoffLimitPerIndex: 4\n  podFailurePolicy:\n    rules:\n    - action: FailIndex\n      onExitCodes: {operator: In, values: [42]}\n";
+    let spec = "  completions: 3\n  parallelism: 3\n  completionMode: Indexed\n  \
+         backoffLimitPerIndex: 4\n  podFailurePolicy:\n    rules:\n    - action: FailIndex\n      \
+         onExitCodes: {operator: In, values: [42]}\n";
     k.apply(&job("picky", spec, "Never", "test $JOB_COMPLETION_INDEX != 1 || exit 42"));
     k.wait("condition=failed", "job/picky");
     let status = object(k, &["job", "picky"])["status"].clone();
@@ -205,36 +256,57 @@ fn fail_index(k: &Kubectl) {
 
 /// Worked case 8.
 fn success_policy(k: &Kubectl) {
-    let spec = "  completions: 6\n  parallelism: 6\n  completionMode: Indexed\n  successPolicy:\n    rules:\n    - {succeededIndexes: \"2-4\", succeededCount: 2}\n";
-    k.apply(&job("enough", spec, "Never", "case $JOB_COMPLETION_INDEX in 0|2|4) exit 0;; *) exec sleep 1000;; esac"));
+    let spec = "  completions: 6\n  parallelism: 6\n  completionMode: Indexed\n  \
+         successPolicy:\n    rules:\n    - {succeededIndexes: \"2-4\", succeededCount: 2}\n";
+    k.apply(&job(
+        "enough",
+        spec,
+        "Never",
+        "case $JOB_COMPLETION_INDEX in 0|2|4) exit 0;; *) exec sleep 1000;; esac",
+    ));
     k.wait("condition=complete", "job/enough");
     assert_eq!(
         conditions(k, "enough"),
-        [("SuccessCriteriaMet".into(), "SuccessPolicy".into()), ("Complete".into(), "SuccessPolicy".into())]
+        [
+            ("SuccessCriteriaMet".into(), "SuccessPolicy".into()),
+            ("Complete".into(), "SuccessPolicy".into())
+        ]
     );
     assert_eq!(object(k, &["job", "enough"])["status"]["failed"].as_i64().unwrap_or(0), 0);
 }
 
 fn failure_policy(k: &Kubectl) {
-    let rules =
-        "  podFailurePolicy:\n    rules:\n    - action: FailJob\n      onExitCodes: {containerName: main, operator: In, values: [42]}\n";
+    let rules = "  podFailurePolicy:\n    rules:\n    - action: FailJob\n      \
+         onExitCodes: {containerName: main, operator: In, values: [42]}\n";
     k.apply(&job("fatal", &format!("  backoffLimit: 6\n{rules}"), "Never", "exit 42"));
     k.wait("condition=failed", "job/fatal");
     let pods = pods(k, "fatal");
-    let message = k.jsonpath(&["job", "fatal"], "{.status.conditions[?(@.type==\"Failed\")].message}");
+    let message =
+        k.jsonpath(&["job", "fatal"], "{.status.conditions[?(@.type==\"Failed\")].message}");
     let pod = format!("{}/{}", k.namespace, pods[0]["metadata"]["name"].as_str().unwrap());
-    assert_eq!(message, format!("Container main for pod {pod} failed with exit code 42 matching FailJob rule at index 0"));
+    assert_eq!(
+        message,
+        format!(
+            "Container main for pod {pod} failed with exit code 42 matching FailJob rule at index 0"
+        )
+    );
     assert_eq!((pods.len(), conditions(k, "fatal")[1].1.as_str()), (1, "PodFailurePolicy"));
 }
 
-const STATE_VOLUME: &str = "      volumes: [{name: state, emptyDir: {}}]\n      containers:\n      - name: main\n        volumeMounts: [{name: state, mountPath: /state}]\n";
+const STATE_VOLUME: &str = "      volumes: [{name: state, emptyDir: {}}]\n      \
+     containers:\n      - name: main\n        volumeMounts: [{name: state, mountPath: /state}]\n";
 
 fn with_state(manifest: &str) -> String {
     manifest.replace("      containers:\n      - name: main\n", STATE_VOLUME)
 }
 
 fn on_failure(k: &Kubectl) {
-    k.apply(&with_state(&job("again", "", "OnFailure", "test -e /state/ran && exit 0; touch /state/ran; exit 5")));
+    k.apply(&with_state(&job(
+        "again",
+        "",
+        "OnFailure",
+        "test -e /state/ran && exit 0; touch /state/ran; exit 5",
+    )));
     k.wait("condition=complete", "job/again");
     let pods = pods(k, "again");
     assert_eq!(pods.len(), 1);
@@ -249,15 +321,29 @@ fn restart_budget(k: &Kubectl) {
     k.wait("condition=failed", "job/hopeless");
     assert_eq!(
         conditions(k, "hopeless"),
-        [("FailureTarget".into(), "BackoffLimitExceeded".into()), ("Failed".into(), "BackoffLimitExceeded".into())]
+        [
+            ("FailureTarget".into(), "BackoffLimitExceeded".into()),
+            ("Failed".into(), "BackoffLimitExceeded".into())
+        ]
     );
     assert_eq!(object(k, &["job", "hopeless"])["status"]["active"].as_i64().unwrap_or(0), 0);
 }
 
 fn job_deadline(k: &Kubectl) {
-    k.apply(&job("late", "  parallelism: 3\n  completions: 6\n  activeDeadlineSeconds: 3\n", "Never", "exec sleep 1000"));
+    k.apply(&job(
+        "late",
+        "  parallelism: 3\n  completions: 6\n  activeDeadlineSeconds: 3\n",
+        "Never",
+        "exec sleep 1000",
+    ));
     k.wait("condition=failed", "job/late");
-    assert_eq!(conditions(k, "late"), [("FailureTarget".into(), "DeadlineExceeded".into()), ("Failed".into(), "DeadlineExceeded".into())]);
+    assert_eq!(
+        conditions(k, "late"),
+        [
+            ("FailureTarget".into(), "DeadlineExceeded".into()),
+            ("Failed".into(), "DeadlineExceeded".into())
+        ]
+    );
     assert_eq!(object(k, &["job", "late"])["status"]["failed"], 3);
 }
 
@@ -267,7 +353,10 @@ fn pod_deadline(k: &Kubectl) {
     k.apply(&manifest);
     k.wait("condition=failed", "job/short");
     let pods = pods(k, "short");
-    assert_eq!((&pods[0]["status"]["phase"], &pods[0]["status"]["reason"]), (&Value::from("Failed"), &Value::from("DeadlineExceeded")));
+    assert_eq!(
+        (&pods[0]["status"]["phase"], &pods[0]["status"]["reason"]),
+        (&Value::from("Failed"), &Value::from("DeadlineExceeded"))
+    );
     assert_eq!(conditions(k, "short")[1], ("Failed".into(), "BackoffLimitExceeded".into()));
 }
 
@@ -286,60 +375,108 @@ fn deleted_pod(k: &Kubectl) {
 
 fn out_of_memory(k: &Kubectl) {
     let manifest = job("greedy", "  backoffLimit: 0\n", "Never", "echo start; exec tail /dev/zero")
-        .replace("        image: busybox\n", "        image: busybox\n        resources: {limits: {memory: 32Mi, cpu: 500m}}\n");
+        .replace(
+            "        image: busybox\n",
+            "        image: busybox\n        resources: {limits: {memory: 32Mi, cpu: 500m}}\n",
+        );
     k.apply(&manifest);
     k.wait("condition=failed", "job/greedy");
     let pods = pods(k, "greedy");
-    assert_eq!((&terminated(&pods[0])["reason"], &terminated(&pods[0])["exitCode"]), (&Value::from("OOMKilled"), &Value::from(137)));
+    assert_eq!(
+        (&terminated(&pods[0])["reason"], &terminated(&pods[0])["exitCode"]),
+        (&Value::from("OOMKilled"), &Value::from(137))
+    );
     assert_eq!(pods[0]["spec"]["containers"][0]["resources"]["requests"]["memory"], "32Mi");
 }
 
 fn isolation(k: &Kubectl) {
-    let script = "grep -E '^(Seccomp|NoNewPrivs|CapEff):' /proc/self/status; for n in mnt pid net ipc uts; do readlink /proc/self/ns/$n; done; \
-                  cat /proc/kcore | head -c 1 | wc -c; (echo x > /proc/sys/kernel/hostname) 2>&1 | tail -n 1; ls /proc | grep -c '^[0-9]'; hostname; ip addr show lo | grep -c 127.0.0.1; \
-                  mount -t tmpfs none /mnt 2>&1; unshare -U true 2>&1 || true";
+    let script = "grep -E '^(Seccomp|NoNewPrivs|CapEff):' /proc/self/status; \
+         for n in mnt pid net ipc uts; do readlink /proc/self/ns/$n; done; \
+         cat /proc/kcore | head -c 1 | wc -c; (echo x > /proc/sys/kernel/hostname) 2>&1 | tail -n \
+         1; ls /proc | grep -c '^[0-9]'; hostname; ip addr show lo | grep -c 127.0.0.1; \
+         mount -t tmpfs none /mnt 2>&1; unshare -U true 2>&1 || true";
     k.apply(&job("inside", "", "Never", script));
     k.wait("condition=complete", "job/inside");
     let log = k.ok(&["logs", "job/inside"]);
-    let line = |start: &str| log.lines().find(|line| line.starts_with(start)).unwrap_or_else(|| panic!("no {start} in {log}"));
+    let line = |start: &str| {
+        log.lines()
+            .find(|line| line.starts_with(start))
+            .unwrap_or_else(|| panic!("no {start} in {log}"))
+    };
     assert_eq!(line("Seccomp:").split_whitespace().last(), Some("2"), "{log}");
     assert_eq!(line("NoNewPrivs:").split_whitespace().last(), Some("0"), "{log}");
     // The usual default set: 14 capabilities, none of them CAP_SYS_ADMIN.
     assert_eq!(line("CapEff:").split_whitespace().last(), Some("00000000a80425fb"), "{log}");
     for namespace in ["mnt", "pid", "net", "ipc", "uts"] {
-        let host_namespace = fs::read_link(format!("/proc/self/ns/{namespace}")).unwrap().to_string_lossy().into_owned();
+        let host_namespace = fs::read_link(format!("/proc/self/ns/{namespace}"))
+            .unwrap()
+            .to_string_lossy()
+            .into_owned();
         assert_ne!(line(&format!("{namespace}:")), host_namespace);
     }
     assert!(log.contains("Read-only file system") || log.contains("Permission denied"), "{log}");
-    assert!(log.contains(&pods(k, "inside")[0]["metadata"]["name"].as_str().unwrap().to_owned()), "the host name is the Pod's: {log}");
-    assert!(log.contains("mount: permission denied") || log.contains("Operation not permitted") || log.contains("denied"), "{log}");
+    assert!(
+        log.contains(&pods(k, "inside")[0]["metadata"]["name"].as_str().unwrap().to_owned()),
+        "the host name is the Pod's: {log}"
+    );
+    assert!(
+        log.contains("mount: permission denied")
+            || log.contains("Operation not permitted")
+            || log.contains("denied"),
+        "{log}"
+    );
 }
 
 /// Reaches the API server by Service IP and name from the Pod network, and by the host's address
 /// with `hostNetwork`.
 fn in_cluster_api_access(k: &Kubectl) {
-    let script = "echo $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT $KUBERNETES_PORT_443_TCP_ADDR; \
-                  for host in $KUBERNETES_SERVICE_HOST kubernetes.default kubernetes.default.svc.cluster.local; do \
-                  curl -sSk https://$host:$KUBERNETES_SERVICE_PORT/livez; echo; done; \
-                  wget -qO- http://10.96.200.200/ 2>&1 | grep -o refused";
+    let script = "echo $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT \
+         $KUBERNETES_PORT_443_TCP_ADDR; for host in $KUBERNETES_SERVICE_HOST kubernetes.default \
+         kubernetes.default.svc.cluster.local; do curl -sSk \
+         https://$host:$KUBERNETES_SERVICE_PORT/livez; echo; done; \
+         wget -qO- http://10.96.200.200/ 2>&1 | grep -o refused";
     // busybox's TLS supports no modern cipher suite.
-    let job = |name: &str| job(name, "", "Never", script).replace("image: busybox", "image: curlimages/curl");
+    let job = |name: &str| {
+        job(name, "", "Never", script).replace("image: busybox", "image: curlimages/curl")
+    };
     k.apply(&job("own"));
-    let host = job("host").replace("      restartPolicy", "      hostNetwork: true\n      restartPolicy");
-    k.apply(&host.replace(" kubernetes.default kubernetes.default.svc.cluster.local", "").replace("10.96.200.200", "127.0.0.1:1"));
+    let host =
+        job("host").replace("      restartPolicy", "      hostNetwork: true\n      restartPolicy");
+    k.apply(
+        &host
+            .replace(" kubernetes.default kubernetes.default.svc.cluster.local", "")
+            .replace("10.96.200.200", "127.0.0.1:1"),
+    );
     for name in ["own", "host"] {
         k.wait("condition=complete", &format!("job/{name}"));
     }
     assert_eq!(k.ok(&["logs", "job/own"]), "10.96.0.1 443 10.96.0.1\nok\nok\nok\nrefused\n");
-    let port = k.jsonpath_of_config("{.clusters[0].cluster.server}").rsplit_once(':').unwrap().1.to_owned();
+    let port = k
+        .jsonpath_of_config("{.clusters[0].cluster.server}")
+        .rsplit_once(':')
+        .unwrap()
+        .1
+        .to_owned();
     assert_eq!(k.ok(&["logs", "job/host"]).trim_end(), format!("127.0.0.1 {port}\nok\nrefused"));
     // Verify the server's certificate against the CA bundle that Pods get.
     let ca_pem = k.jsonpath(&["configmap", "kube-root-ca.crt"], "{.data.ca\\.crt}");
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), ca_pem).unwrap();
-    for name in ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local", "10.96.0.1"] {
+    for name in [
+        "kubernetes",
+        "kubernetes.default",
+        "kubernetes.default.svc",
+        "kubernetes.default.svc.cluster.local",
+        "10.96.0.1",
+    ] {
         let output = std::process::Command::new("curl")
-            .args(["-sS", "--cacert", file.path().to_str().unwrap(), "--connect-to", &format!("{name}:443:127.0.0.1:{port}")])
+            .args([
+                "-sS",
+                "--cacert",
+                file.path().to_str().unwrap(),
+                "--connect-to",
+                &format!("{name}:443:127.0.0.1:{port}"),
+            ])
             .arg(format!("https://{name}/livez"))
             .output()
             .unwrap();
@@ -350,22 +487,35 @@ fn in_cluster_api_access(k: &Kubectl) {
 fn pod_dns(k: &Kubectl) {
     let manifest = |name: &str, spec: &str, script: &str| {
         format!(
-            "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  restartPolicy: Never\n  terminationGracePeriodSeconds: 1\n{spec}\
-             \x20 containers:\n  - {{name: main, image: busybox, command: [sh, -c, {script:?}]}}\n---\n"
+            "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  \
+             restartPolicy: Never\n  terminationGracePeriodSeconds: 1\n{spec}\x20 containers:\n  \
+             - {{name: main, image: busybox, command: [sh, -c, {script:?}]}}\n---\n"
         )
     };
-    let cluster_dns_script = "grep -v '^search\\|^nameserver' /etc/resolv.conf; cut -d' ' -f1-4 /etc/resolv.conf | grep search; nslookup nowhere.invalid. >/dev/null 2>&1; echo $?; \
-               nslookup -type=a kubernetes.default.svc.cluster.local | tail -n 2 | grep Address";
+    let cluster_dns_script = "grep -v '^search\\|^nameserver' /etc/resolv.conf; \
+         cut -d' ' -f1-4 /etc/resolv.conf | grep search; \
+         nslookup nowhere.invalid. >/dev/null 2>&1; echo $?; \
+         nslookup -type=a kubernetes.default.svc.cluster.local | tail -n 2 | grep Address";
     k.apply(
         &[
             manifest("first", "", cluster_dns_script),
-            manifest("fixed", "  dnsPolicy: None\n  dnsConfig: {nameservers: [192.0.2.1], searches: [a.example]}\n", "cat /etc/resolv.conf"),
+            manifest(
+                "fixed",
+                "  dnsPolicy: None\n  dnsConfig: {nameservers: [192.0.2.1], \
+                 searches: [a.example]}\n",
+                "cat /etc/resolv.conf",
+            ),
             manifest(
                 "full",
-                "  subdomain: ring\n  hostname: one\n  setHostnameAsFQDN: true\n  hostAliases: [{ip: 192.0.2.7, hostnames: [foo, bar.example]}]\n",
+                "  subdomain: ring\n  hostname: one\n  setHostnameAsFQDN: true\n  \
+                 hostAliases: [{ip: 192.0.2.7, hostnames: [foo, bar.example]}]\n",
                 "hostname; grep -c one.ring /etc/hosts; grep foo /etc/hosts",
             ),
-            manifest("on-host", "  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet\n", cluster_dns_script),
+            manifest(
+                "on-host",
+                "  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet\n",
+                cluster_dns_script,
+            ),
         ]
         .concat(),
     );
@@ -375,13 +525,19 @@ fn pod_dns(k: &Kubectl) {
     let namespace = &k.namespace;
     for pod in ["first", "on-host"] {
         let log = k.ok(&["logs", pod]);
-        let expected =
-            format!("options ndots:5\nsearch {namespace}.svc.cluster.local svc.cluster.local cluster.local\n1\nAddress: 10.96.0.1\n");
+        let expected = format!(
+            "options ndots:5\nsearch {namespace}.svc.cluster.local svc.cluster.local \
+             cluster.local\n1\nAddress: 10.96.0.1\n"
+        );
         assert_eq!(log, expected, "{pod}");
     }
     assert_eq!(k.ok(&["logs", "fixed"]), "search a.example\nnameserver 192.0.2.1\n");
-    assert_eq!(k.ok(&["logs", "full"]), format!("one.ring.{namespace}.svc.cluster.local\n1\n192.0.2.7\tfoo\tbar.example\n"));
-    let rejection = k.with_manifest(&["apply", "-f", "-"], &manifest("bad", "  dnsPolicy: None\n", "true"));
+    assert_eq!(
+        k.ok(&["logs", "full"]),
+        format!("one.ring.{namespace}.svc.cluster.local\n1\n192.0.2.7\tfoo\tbar.example\n")
+    );
+    let rejection =
+        k.with_manifest(&["apply", "-f", "-"], &manifest("bad", "  dnsPolicy: None\n", "true"));
     assert!(text(&rejection).contains("spec.dnsConfig: Required value"), "{}", text(&rejection));
 }
 
@@ -389,8 +545,11 @@ fn host_port(k: &Kubectl) {
     // A port that was free a moment ago.
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     k.apply(&format!(
-        "apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec:\n  terminationGracePeriodSeconds: 0\n  containers:\n  - name: main\n    image: busybox\n    \
-         command: [sh, -c, \"mkdir /www; echo hello > /www/index.html; exec httpd -f -p 8080 -h /www\"]\n    ports: [{{containerPort: 8080, hostPort: {port}}}]\n"
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec:\n  \
+         terminationGracePeriodSeconds: 0\n  containers:\n  - name: main\n    image: busybox\n    \
+         command: [sh, -c, \"mkdir /www; echo hello > /www/index.html; \
+         exec httpd -f -p 8080 -h /www\"]\n    ports: [{{containerPort: 8080, hostPort: \
+         {port}}}]\n"
     ));
     k.wait("condition=Ready", "pod/web");
     let get = |address: &str| {
@@ -400,7 +559,12 @@ fn host_port(k: &Kubectl) {
             .args(["-sS", "--retry", "50", "--retry-delay", "0", "--retry-all-errors", &url])
             .output()
             .unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), "hello\n", "{address}: {}", text(&output));
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            "hello\n",
+            "{address}: {}",
+            text(&output)
+        );
     };
     get("127.0.0.1");
     let address = k.jsonpath(&["pod", "web"], "{.status.podIP}");
@@ -448,32 +612,58 @@ spec:
     let pods = pods(k, "env");
     let name = pods[0]["metadata"]["name"].as_str().unwrap();
     let log = k.ok(&["logs", "job/env"]);
-    assert_eq!(log.lines().skip(1).collect::<Vec<_>>(), ["/tmp", "1234", "2345", "green", "sesame"], "{log}");
-    assert!(log.starts_with(&format!("hello world $(NAME)|green|sesame|{name}|sesame|$(WORD)\n")), "{log}");
+    assert_eq!(
+        log.lines().skip(1).collect::<Vec<_>>(),
+        ["/tmp", "1234", "2345", "green", "sesame"],
+        "{log}"
+    );
+    assert!(
+        log.starts_with(&format!("hello world $(NAME)|green|sesame|{name}|sesame|$(WORD)\n")),
+        "{log}"
+    );
     assert_eq!(terminated(&pods[0])["message"], "bye\n");
 }
 
 fn missing_image(k: &Kubectl) {
     // A connection to loopback port 1 is refused immediately.
-    k.apply(&job("nowhere", "", "Never", "true").replace("image: busybox", "image: 127.0.0.1:1/nothing:v1"));
+    k.apply(
+        &job("nowhere", "", "Never", "true")
+            .replace("image: busybox", "image: 127.0.0.1:1/nothing:v1"),
+    );
     let path = "{.status.containerStatuses[0].state.waiting.reason}";
-    let reason = k.watch_until(&["pods", "-l", "job-name=nowhere"], path, |line| line.contains("Image"));
+    let reason =
+        k.watch_until(&["pods", "-l", "job-name=nowhere"], path, |line| line.contains("Image"));
     assert!(matches!(reason.as_deref(), Some("ErrImagePull" | "ImagePullBackOff")), "{reason:?}");
     assert_eq!(object(k, &["job", "nowhere"])["status"]["active"], 1);
     k.ok(&["delete", "job", "nowhere"]);
 }
 
 fn missing_command(k: &Kubectl) {
-    k.apply(&job("typo", "  backoffLimit: 0\n", "Never", "true").replace("command: [sh, -c, \"true\"]", "command: [no-such-program]"));
+    k.apply(
+        &job("typo", "  backoffLimit: 0\n", "Never", "true")
+            .replace("command: [sh, -c, \"true\"]", "command: [no-such-program]"),
+    );
     k.wait("condition=failed", "job/typo");
     let pods = pods(k, "typo");
-    assert_eq!((&terminated(&pods[0])["exitCode"], &terminated(&pods[0])["reason"]), (&Value::from(128), &Value::from("StartError")));
-    assert!(terminated(&pods[0])["message"].as_str().unwrap().contains("no-such-program"), "{}", pods[0]["status"]);
+    assert_eq!(
+        (&terminated(&pods[0])["exitCode"], &terminated(&pods[0])["reason"]),
+        (&Value::from(128), &Value::from("StartError"))
+    );
+    assert!(
+        terminated(&pods[0])["message"].as_str().unwrap().contains("no-such-program"),
+        "{}",
+        pods[0]["status"]
+    );
 }
 
 fn graceful_termination(k: &Kubectl) {
-    let manifest = job("polite", "", "Never", "trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 1; done")
-        .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30");
+    let manifest = job(
+        "polite",
+        "",
+        "Never",
+        "trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 1; done",
+    )
+    .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30");
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/polite");
     let pod = pods(k, "polite")[0]["metadata"]["name"].as_str().unwrap().to_owned();
@@ -489,8 +679,8 @@ fn graceful_termination(k: &Kubectl) {
 }
 
 fn forced_deletion(k: &Kubectl) {
-    let rules =
-        "  podFailurePolicy:\n    rules:\n    - action: FailJob\n      onExitCodes: {operator: In, values: [42]}\n  backoffLimit: 0\n";
+    let rules = "  podFailurePolicy:\n    rules:\n    - action: FailJob\n      \
+         onExitCodes: {operator: In, values: [42]}\n  backoffLimit: 0\n";
     k.apply(&job("forced", rules, "Never", "trap 'exit 42' TERM; echo ready; sleep 1000 & wait"));
     k.wait("jsonpath={.status.ready}=1", "job/forced");
     let pod = pods(k, "forced")[0]["metadata"]["name"].as_str().unwrap().to_owned();
@@ -501,5 +691,9 @@ fn forced_deletion(k: &Kubectl) {
     assert!(deleted.status.success(), "{}", text(&deleted));
     follow.wait().unwrap();
     k.wait("condition=failed", "job/forced");
-    assert_eq!(conditions(k, "forced")[1].1, "PodFailurePolicy", "the container was killed before it could handle SIGTERM");
+    assert_eq!(
+        conditions(k, "forced")[1].1,
+        "PodFailurePolicy",
+        "the container was killed before it could handle SIGTERM"
+    );
 }

@@ -43,13 +43,20 @@ const REQUIRE_KUBECTL_1_25: [&str; 2] = ["cron_jobs", "debug"];
 
 fn main() {
     let kubectls = fixture::kubectls();
-    let (all_versions, version_count) = (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
+    let (all_versions, version_count) =
+        (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
     let checks = kubectls.iter().enumerate().flat_map(|(version_index, (version, program))| {
-        let rows = CHECKS.iter().enumerate().filter(move |(row, _)| all_versions || is_selected(*row, version_index, version_count));
-        rows.map(move |(_, (name, check))| (format!("kubectl {version} {name}"), program.clone(), *check))
+        let rows = CHECKS.iter().enumerate().filter(move |(row, _)| {
+            all_versions || is_selected(*row, version_index, version_count)
+        });
+        rows.map(move |(_, (name, check))| {
+            (format!("kubectl {version} {name}"), program.clone(), *check)
+        })
     });
     let mut skipped = Vec::new();
-    for (version, _) in kubectls.iter().filter(|(version, program)| minor_version(version, program) < 25) {
+    for (version, _) in
+        kubectls.iter().filter(|(version, program)| minor_version(version, program) < 25)
+    {
         eprintln!("skipping kubectl {version} {REQUIRE_KUBECTL_1_25:?}: requires kubectl 1.25");
         skipped.extend(REQUIRE_KUBECTL_1_25.map(|name| format!("kubectl {version} {name}")));
     }
@@ -69,7 +76,12 @@ fn minor_version(version: &str, program: &std::path::Path) -> u32 {
 }
 
 fn pi(parallelism: u32) -> String {
-    job("pi", &format!("  completions: 1\n  parallelism: {parallelism}\n  backoffLimit: 4\n"), "Never", "echo 3.14159")
+    job(
+        "pi",
+        &format!("  completions: 1\n  parallelism: {parallelism}\n  backoffLimit: 4\n"),
+        "Never",
+        "echo 3.14159",
+    )
 }
 
 fn apply(k: &Kubectl) {
@@ -79,21 +91,43 @@ fn apply(k: &Kubectl) {
     assert_eq!(k.jsonpath(&["job", "pi"], "{.spec.parallelism}"), "2");
     let output = k.with_manifest(&["apply", "-f", "-"], &pi(1).replace("echo", "echo -n"));
     let error = text(&output);
-    assert!(!output.status.success() && error.contains("spec.template") && error.contains("field is immutable"), "{error}");
+    assert!(
+        !output.status.success()
+            && error.contains("spec.template")
+            && error.contains("field is immutable"),
+        "{error}"
+    );
     // Older clients need a full OpenAPI v2 document to check for dry-run support.
     if k.minor() < 25 {
         return;
     }
-    let dry = k.with_manifest(&["apply", "--dry-run=server", "-f", "-"], &pi(1).replace("name: pi", "name: dry"));
-    assert_eq!(String::from_utf8_lossy(&dry.stdout), "job.batch/dry created (server dry run)\n", "{}", text(&dry));
+    let dry = k.with_manifest(
+        &["apply", "--dry-run=server", "-f", "-"],
+        &pi(1).replace("name: pi", "name: dry"),
+    );
+    assert_eq!(
+        String::from_utf8_lossy(&dry.stdout),
+        "job.batch/dry created (server dry run)\n",
+        "{}",
+        text(&dry)
+    );
     assert!(k.fails(&["get", "job", "dry"]).contains("jobs.batch \"dry\" not found"));
 }
 
 fn create(k: &Kubectl) {
     let output = k.with_manifest(&["create", "-f", "-"], &pi(1));
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "job.batch/pi created\n", "{}", text(&output));
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "job.batch/pi created\n",
+        "{}",
+        text(&output)
+    );
     let duplicate_error = text(&k.with_manifest(&["create", "-f", "-"], &pi(1)));
-    assert!(duplicate_error.contains("AlreadyExists") && duplicate_error.contains("jobs.batch \"pi\" already exists"), "{duplicate_error}");
+    assert!(
+        duplicate_error.contains("AlreadyExists")
+            && duplicate_error.contains("jobs.batch \"pi\" already exists"),
+        "{duplicate_error}"
+    );
 }
 
 fn get(k: &Kubectl) {
@@ -106,7 +140,14 @@ fn get(k: &Kubectl) {
     let row: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
     assert_eq!(row[..3], ["pi", "Complete", "1/1"], "{table}");
     let wide = k.ok(&["get", "jobs", "-o", "wide"]);
-    for word in ["CONTAINERS", "IMAGES", "SELECTOR", "main", "busybox", "batch.kubernetes.io/controller-uid="] {
+    for word in [
+        "CONTAINERS",
+        "IMAGES",
+        "SELECTOR",
+        "main",
+        "busybox",
+        "batch.kubernetes.io/controller-uid=",
+    ] {
         assert!(wide.contains(word), "{wide}");
     }
     let pods = k.ok(&["get", "pods", "--selector=job-name=pi"]);
@@ -116,18 +157,37 @@ fn get(k: &Kubectl) {
     assert!(row[0].starts_with("pi-") && row[1..4] == ["0/1", "Completed", "0"], "{pods}");
     let name = k.jsonpath(&["pods", "--selector=job-name=pi"], "{.items[*].metadata.name}");
     assert_eq!(name, row[0]);
-    assert_eq!(k.ok(&["get", "pods", "-l", "batch.kubernetes.io/job-name in (pi, other)", "-o", "name"]), format!("pod/{name}\n"));
-    assert_eq!(k.ok(&["get", "pods", "--field-selector=status.phase=Succeeded", "-o", "name"]), format!("pod/{name}\n"));
-    assert_eq!(k.ok(&["get", "pods", "--field-selector=status.phase!=Succeeded", "-o", "name"]), "");
+    assert_eq!(
+        k.ok(&["get", "pods", "-l", "batch.kubernetes.io/job-name in (pi, other)", "-o", "name"]),
+        format!("pod/{name}\n")
+    );
+    assert_eq!(
+        k.ok(&["get", "pods", "--field-selector=status.phase=Succeeded", "-o", "name"]),
+        format!("pod/{name}\n")
+    );
+    assert_eq!(
+        k.ok(&["get", "pods", "--field-selector=status.phase!=Succeeded", "-o", "name"]),
+        ""
+    );
     let all = k.ok(&["get", "pods", "-A"]);
-    assert!(all.starts_with("NAMESPACE") && all.contains(&k.namespace) && all.contains(&name), "{all}");
+    assert!(
+        all.starts_with("NAMESPACE") && all.contains(&k.namespace) && all.contains(&name),
+        "{all}"
+    );
     let chunks = k.ok(&["get", "pods", "-A", "--chunk-size=1"]);
     assert!(chunks.contains(&name), "{chunks}");
     let yaml = k.ok(&["get", "job", "pi", "-o", "yaml"]);
-    for line in ["kind: Job", "  completionMode: NonIndexed", "  suspend: false", "  succeeded: 1", "    type: Complete"] {
+    for line in [
+        "kind: Job",
+        "  completionMode: NonIndexed",
+        "  suspend: false",
+        "  succeeded: 1",
+        "    type: Complete",
+    ] {
         assert!(yaml.contains(line), "{line} is missing in {yaml}");
     }
-    let json: serde_json::Value = serde_json::from_str(&k.ok(&["get", "job", "pi", "-o", "json"])).unwrap();
+    let json: serde_json::Value =
+        serde_json::from_str(&k.ok(&["get", "job", "pi", "-o", "json"])).unwrap();
     assert_eq!(json["status"]["conditions"][0]["type"], "SuccessCriteriaMet");
     assert_eq!(json["status"]["conditions"][1]["type"], "Complete");
     assert_eq!(json["status"]["uncountedTerminatedPods"], serde_json::json!({}));
@@ -135,8 +195,11 @@ fn get(k: &Kubectl) {
 }
 
 fn watch(k: &Kubectl) {
-    let mut child =
-        k.command(&["get", "jobs", "-w", "-o", "jsonpath={.status.succeeded}{\"\\n\"}"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = k
+        .command(&["get", "jobs", "-w", "-o", "jsonpath={.status.succeeded}{\"\\n\"}"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     k.apply(&pi(1));
     let observed = lines.map(Result::unwrap).find(|line| line == "1");
@@ -187,7 +250,9 @@ fn describe(k: &Kubectl) {
 
 /// Waits for an Event with the given reason and returns `event/NAME`.
 fn wait_for_event(k: &Kubectl, reason: &str) -> String {
-    let line = k.watch_until(&["events"], "{.reason} {.metadata.name}", |line| line.starts_with(reason)).unwrap();
+    let line = k
+        .watch_until(&["events"], "{.reason} {.metadata.name}", |line| line.starts_with(reason))
+        .unwrap();
     format!("event/{}", line.split(' ').nth(1).unwrap())
 }
 
@@ -203,18 +268,36 @@ fn logs(k: &Kubectl) {
     assert_eq!(k.ok(&["logs", &pod, "--tail=0"]), "");
     assert_eq!(k.ok(&["logs", &pod, "--limit-bytes=4"]).len(), 4);
     let stamped = k.ok(&["logs", &pod, "--timestamps"]);
-    assert!(stamped.lines().all(|line| line.as_bytes()[4] == b'-' && line.contains("Z ")), "{stamped}");
-    assert!(k.ok(&["logs", "-l", "job-name=lines", "--prefix"]).contains(&format!("[pod/{pod}/main] one")));
+    assert!(
+        stamped.lines().all(|line| line.as_bytes()[4] == b'-' && line.contains("Z ")),
+        "{stamped}"
+    );
+    assert!(
+        k.ok(&["logs", "-l", "job-name=lines", "--prefix"])
+            .contains(&format!("[pod/{pod}/main] one"))
+    );
     let error = k.fails(&["logs", &pod, "--previous"]);
     assert!(error.contains("previous terminated container \"main\" in pod"), "{error}");
     let error = k.fails(&["logs", &pod, "-c", "other"]);
-    assert!(error.contains("container other is not valid for pod") || error.contains("not found"), "{error}");
+    assert!(
+        error.contains("container other is not valid for pod") || error.contains("not found"),
+        "{error}"
+    );
     assert!(k.fails(&["logs", "nobody"]).contains("pods \"nobody\" not found"));
 
-    k.apply(&job("again", "", "OnFailure", "if [ -e /state/ran ]; then echo second; else touch /state/ran; echo first; exit 1; fi").replace(
-        "      containers:\n      - name: main\n",
-        "      volumes: [{name: state, emptyDir: {}}]\n      containers:\n      - name: main\n        volumeMounts: [{name: state, mountPath: /state}]\n",
-    ));
+    k.apply(
+        &job(
+            "again",
+            "",
+            "OnFailure",
+            "if [ -e /state/ran ]; then echo second; else touch /state/ran; echo first; exit 1; fi",
+        )
+        .replace(
+            "      containers:\n      - name: main\n",
+            "      volumes: [{name: state, emptyDir: {}}]\n      containers:\n      \
+         - name: main\n        volumeMounts: [{name: state, mountPath: /state}]\n",
+        ),
+    );
     k.wait("condition=complete", "job/again");
     assert_eq!(k.ok(&["logs", "job/again"]), "second\n");
     let pod = k.jsonpath(&["pods", "--selector=job-name=again"], "{.items[*].metadata.name}");
@@ -238,17 +321,29 @@ fn first_pod(k: &Kubectl, job: &str) -> String {
 
 fn wait(k: &Kubectl) {
     k.apply(&pi(1));
-    assert_eq!(k.ok(&["wait", "--for=condition=complete", "--timeout=60s", "job/pi"]), "job.batch/pi condition met\n");
+    assert_eq!(
+        k.ok(&["wait", "--for=condition=complete", "--timeout=60s", "job/pi"]),
+        "job.batch/pi condition met\n"
+    );
     if k.minor() >= 23 {
-        assert_eq!(k.ok(&["wait", "--for=jsonpath={.status.succeeded}=1", "--timeout=60s", "job/pi"]), "job.batch/pi condition met\n");
+        assert_eq!(
+            k.ok(&["wait", "--for=jsonpath={.status.succeeded}=1", "--timeout=60s", "job/pi"]),
+            "job.batch/pi condition met\n"
+        );
     }
     k.ok(&["delete", "job", "pi", "--wait=false"]);
     if k.minor() >= 25 {
         k.ok(&["wait", "--for=delete", "--timeout=60s", "job/pi"]);
     }
     k.apply(&job("nope", "  backoffLimit: 0\n", "Never", "exit 3"));
-    assert_eq!(k.ok(&["wait", "--for=condition=failed", "--timeout=60s", "job/nope"]), "job.batch/nope condition met\n");
-    assert_eq!(k.jsonpath(&["job", "nope"], "{.status.conditions[?(@.type=='Failed')].reason}"), "BackoffLimitExceeded");
+    assert_eq!(
+        k.ok(&["wait", "--for=condition=failed", "--timeout=60s", "job/nope"]),
+        "job.batch/nope condition met\n"
+    );
+    assert_eq!(
+        k.jsonpath(&["job", "nope"], "{.status.conditions[?(@.type=='Failed')].reason}"),
+        "BackoffLimitExceeded"
+    );
     let error = k.fails(&["wait", "--for=condition=complete", "--timeout=1s", "job/nope"]);
     assert!(error.contains("timed out waiting for the condition"), "{error}");
 }
@@ -271,7 +366,10 @@ fn wait_for_pod_deletion(k: &Kubectl, job: &str) {
     let selector = format!("--selector=job-name={job}");
     let output = k.output(&["wait", "--for=delete", "pods", &selector, "--timeout=60s"]);
     let message = text(&output);
-    assert!(output.status.success() || message.contains("no matching resources found"), "{message}");
+    assert!(
+        output.status.success() || message.contains("no matching resources found"),
+        "{message}"
+    );
     assert_eq!(k.ok(&["get", "pods", &selector, "-o", "name"]), "");
 }
 
@@ -296,21 +394,38 @@ fn delete_cascade(k: &Kubectl) {
         assert_eq!(k.jsonpath(&[&pod], "{.metadata.ownerReferences}{.status.phase}"), "Running");
     }
     // The adoption example of the Jobs page: `new` selects and adopts the Pod of `old`.
-    let uid = k.jsonpath(&["pods", "--selector=job-name=old"], "{.items[0].metadata.labels.controller-uid}");
-    let new = job("new", "  manualSelector: true\n  selector:\n    matchLabels:\n      controller-uid: UID\n", "Never", "exec sleep 1000")
-        .replace("  template:\n    spec:", "  template:\n    metadata:\n      labels:\n        controller-uid: UID\n    spec:")
-        .replace("UID", &uid);
+    let uid = k.jsonpath(
+        &["pods", "--selector=job-name=old"],
+        "{.items[0].metadata.labels.controller-uid}",
+    );
+    let new = job(
+        "new",
+        "  manualSelector: true\n  selector:\n    matchLabels:\n      controller-uid: UID\n",
+        "Never",
+        "exec sleep 1000",
+    )
+    .replace(
+        "  template:\n    spec:",
+        "  template:\n    metadata:\n      labels:\n        controller-uid: UID\n    spec:",
+    )
+    .replace("UID", &uid);
     k.apply(&new);
     let pod = k.jsonpath(&["pods", "--selector=job-name=old"], "{.items[0].metadata.name}");
     k.wait("jsonpath={.metadata.ownerReferences[*].name}=new", &format!("pod/{pod}"));
     k.wait("jsonpath={.status.active}=1", "job/new");
-    assert_eq!(k.ok(&["get", "pods", "-o", "name", "-l", &format!("controller-uid={uid}")]), format!("pod/{pod}\n"));
+    assert_eq!(
+        k.ok(&["get", "pods", "-o", "name", "-l", &format!("controller-uid={uid}")]),
+        format!("pod/{pod}\n")
+    );
     k.ok(&["delete", "job", "new"]);
     k.ok(&["delete", "pods", "--all", "--wait=false"]);
 }
 
 fn create_job(k: &Kubectl) {
-    assert_eq!(k.ok(&["create", "job", "hello", "--image=busybox", "--", "echo", "hello", "world"]), "job.batch/hello created\n");
+    assert_eq!(
+        k.ok(&["create", "job", "hello", "--image=busybox", "--", "echo", "hello", "world"]),
+        "job.batch/hello created\n"
+    );
     k.wait("condition=complete", "job/hello");
     assert_eq!(k.ok(&["logs", "job/hello"]), "hello world\n");
     assert_eq!(k.jsonpath(&["job", "hello"], "{.spec.template.spec.restartPolicy}"), "Never");
@@ -322,7 +437,16 @@ fn create_job(k: &Kubectl) {
 
 fn cron_jobs(k: &Kubectl) {
     assert_eq!(
-        k.ok(&["create", "cronjob", "tick", "--image=busybox", "--schedule=0 3 * * *", "--", "echo", "tick"]),
+        k.ok(&[
+            "create",
+            "cronjob",
+            "tick",
+            "--image=busybox",
+            "--schedule=0 3 * * *",
+            "--",
+            "echo",
+            "tick"
+        ]),
         "cronjob.batch/tick created\n"
     );
     let table = k.ok(&["get", "cronjobs"]);
@@ -331,13 +455,18 @@ fn cron_jobs(k: &Kubectl) {
     k.ok(&["create", "job", "now", "--from=cronjob/tick"]);
     k.wait("condition=complete", "job/now");
     assert_eq!(
-        k.jsonpath(&["job", "now"], "{.metadata.annotations.cronjob\\.kubernetes\\.io/instantiate} {.metadata.ownerReferences[0].name}"),
+        k.jsonpath(
+            &["job", "now"],
+            "{.metadata.annotations.cronjob\\.kubernetes\\.io/instantiate} \
+             {.metadata.ownerReferences[0].name}"
+        ),
         "manual tick"
     );
     assert_eq!(k.ok(&["logs", "job/now"]), "tick\n");
     k.ok(&["patch", "cronjob", "tick", "-p", r#"{"spec":{"suspend":true}}"#]);
     assert!(k.ok(&["describe", "cronjob", "tick"]).contains("0 3 * * *"));
-    let stderr = k.fails(&["create", "cronjob", "never", "--image=busybox", "--schedule=61 * * * *"]);
+    let stderr =
+        k.fails(&["create", "cronjob", "never", "--image=busybox", "--schedule=61 * * * *"]);
     assert!(stderr.contains("spec.schedule"), "{stderr}");
     k.ok(&["delete", "cronjob", "tick"]);
     wait_for_pod_deletion(k, "now");
@@ -352,10 +481,20 @@ fn patches(k: &Kubectl) {
     k.ok(&["annotate", "job", "p", "why=because"]);
     k.ok(&["patch", "job", "p", "-p", r#"{"spec":{"activeDeadlineSeconds":100}}"#]);
     k.ok(&["patch", "job", "p", "--type=merge", "-p", r#"{"spec":{"backoffLimit":2}}"#]);
-    k.ok(&["patch", "job", "p", "--type=json", "-p", r#"[{"op":"replace","path":"/spec/parallelism","value":1}]"#]);
+    k.ok(&[
+        "patch",
+        "job",
+        "p",
+        "--type=json",
+        "-p",
+        r#"[{"op":"replace","path":"/spec/parallelism","value":1}]"#,
+    ]);
     k.wait("condition=complete", "job/p");
     assert_eq!(
-        k.jsonpath(&["job", "p"], "{.spec.activeDeadlineSeconds} {.spec.backoffLimit} {.metadata.annotations.why}"),
+        k.jsonpath(
+            &["job", "p"],
+            "{.spec.activeDeadlineSeconds} {.spec.backoffLimit} {.metadata.annotations.why}"
+        ),
         "100 2 because"
     );
 }
@@ -364,26 +503,49 @@ fn bad_input(k: &Kubectl) {
     let assert_rejected = |manifest: &str, fragments: &[&str]| {
         let output = k.with_manifest(&["create", "-f", "-"], manifest);
         let message = text(&output);
-        assert!(!output.status.success() && fragments.iter().all(|fragment| message.contains(fragment)), "{fragments:?} expected in {message}");
+        assert!(
+            !output.status.success() && fragments.iter().all(|fragment| message.contains(fragment)),
+            "{fragments:?} expected in {message}"
+        );
     };
     // Older clients do not request field validation, and only get warnings.
     if k.minor() >= 25 {
-        assert_rejected(&pi(1).replace("backoffLimit: 4", "backoffLimits: 4"), &["unknown field \"spec.backoffLimits\""]);
-        let output = k.with_manifest(&["create", "--validate=warn", "-f", "-"], &pi(1).replace("name: pi", "name: warned\n  nonsense: 1"));
-        assert!(output.status.success() && text(&output).contains("unknown field"), "{}", text(&output));
+        assert_rejected(
+            &pi(1).replace("backoffLimit: 4", "backoffLimits: 4"),
+            &["unknown field \"spec.backoffLimits\""],
+        );
+        let output = k.with_manifest(
+            &["create", "--validate=warn", "-f", "-"],
+            &pi(1).replace("name: pi", "name: warned\n  nonsense: 1"),
+        );
+        assert!(
+            output.status.success() && text(&output).contains("unknown field"),
+            "{}",
+            text(&output)
+        );
     }
     assert_rejected(
         &pi(1).replace("restartPolicy: Never", "restartPolicy: Always"),
         &["spec.template.spec.restartPolicy", "\"OnFailure\", \"Never\""],
     );
     assert_rejected(
-        &pi(1).replace("backoffLimit: 4", "backoffLimit: -4").replace("completions: 1", "completions: -1"),
+        &pi(1)
+            .replace("backoffLimit: 4", "backoffLimit: -4")
+            .replace("completions: 1", "completions: -1"),
         &["spec.backoffLimit", "spec.completions", "must be greater than or equal to 0"],
     );
     assert_rejected(&pi(1).replace("name: pi", "name: Pi_1"), &["metadata.name"]);
-    assert_rejected(&pi(1).replace("restartPolicy: Never", "restartPolicy: Never\n      hostUsers: false"), &["spec.template.spec.hostUsers"]);
-    assert!(k.fails(&["get", "frobs"]).contains("the server doesn't have a resource type \"frobs\""));
-    let output = k.with_manifest(&["create", "--validate=false", "-f", "-"], &pi(1).replace("backoffLimit: 4", "backoffLimits: 4"));
+    assert_rejected(
+        &pi(1).replace("restartPolicy: Never", "restartPolicy: Never\n      hostUsers: false"),
+        &["spec.template.spec.hostUsers"],
+    );
+    assert!(
+        k.fails(&["get", "frobs"]).contains("the server doesn't have a resource type \"frobs\"")
+    );
+    let output = k.with_manifest(
+        &["create", "--validate=false", "-f", "-"],
+        &pi(1).replace("backoffLimit: 4", "backoffLimits: 4"),
+    );
     assert!(output.status.success(), "{}", text(&output));
 }
 
@@ -392,20 +554,35 @@ fn access(k: &Kubectl) {
     k.ok(&["create", "serviceaccount", "robot"]);
     let robot = format!("system:serviceaccount:{}:robot", k.namespace);
     k.ok(&["create", "role", "reader", "--verb=get,list", "--resource=jobs.batch"]);
-    k.ok(&["create", "rolebinding", "reader", "--role=reader", &format!("--serviceaccount={}:robot", k.namespace)]);
+    k.ok(&[
+        "create",
+        "rolebinding",
+        "reader",
+        "--role=reader",
+        &format!("--serviceaccount={}:robot", k.namespace),
+    ]);
     assert_eq!(k.ok(&["auth", "can-i", "list", "jobs.batch", "--as", &robot]), "yes\n");
     let denial = k.output(&["auth", "can-i", "delete", "jobs.batch", "--as", &robot]);
     assert!(!denial.status.success() && denial.stdout.starts_with(b"no"), "{}", text(&denial));
     assert_eq!(k.ok(&["get", "jobs", "--as", &robot]), "");
     let stderr = k.fails(&["get", "secrets", "--as", &robot]);
     assert!(
-        stderr.contains(&format!("User \"{robot}\" cannot list resource \"secrets\" in API group \"\" in the namespace")),
+        stderr.contains(&format!(
+            "User \"{robot}\" cannot list resource \"secrets\" in API group \"\" in the namespace"
+        )),
         "{stderr}"
     );
     let listed = k.ok(&["get", "rolebindings", "-o", "wide"]);
-    assert!(listed.contains("Role/reader") && listed.contains(&format!("{}/robot", k.namespace)), "{listed}");
+    assert!(
+        listed.contains("Role/reader") && listed.contains(&format!("{}/robot", k.namespace)),
+        "{listed}"
+    );
     let rules = k.ok(&["auth", "can-i", "--list", "--as", &robot]);
-    assert!(rules.contains("jobs.batch") && rules.contains("selfsubjectaccessreviews.authorization.k8s.io"), "{rules}");
+    assert!(
+        rules.contains("jobs.batch")
+            && rules.contains("selfsubjectaccessreviews.authorization.k8s.io"),
+        "{rules}"
+    );
     if k.minor() >= 24 {
         let token = k.ok(&["create", "token", "robot", "--duration=10m"]);
         assert_eq!(token.trim().split('.').count(), 3, "{token}");
@@ -414,20 +591,30 @@ fn access(k: &Kubectl) {
         assert!(k.ok(&["auth", "whoami"]).contains("kubernetes-admin"));
     }
     let directory = "/var/run/secrets/kubernetes.io/serviceaccount";
-    let script = format!("cd {directory} && cat namespace && echo && tr . '\\n' <token | wc -l && head -n 1 ca.crt && readlink token");
-    let manifest = job("reader", "", "Never", &script)
-        .replace("    spec:\n      restart", "    spec:\n      serviceAccountName: robot\n      restart");
+    let script = format!(
+        "cd {directory} && cat namespace && echo && tr . '\\n' <token | wc -l && \
+         head -n 1 ca.crt && readlink token"
+    );
+    let manifest = job("reader", "", "Never", &script).replace(
+        "    spec:\n      restart",
+        "    spec:\n      serviceAccountName: robot\n      restart",
+    );
     k.apply(&manifest);
     k.wait("condition=complete", "job/reader");
     let observed = k.ok(&["logs", "job/reader"]);
-    assert_eq!(observed, format!("{}\n2\n-----BEGIN CERTIFICATE-----\n..data/token\n", k.namespace));
+    assert_eq!(
+        observed,
+        format!("{}\n2\n-----BEGIN CERTIFICATE-----\n..data/token\n", k.namespace)
+    );
 }
 
 /// Starts a Job with a long-running script and returns the name of its running Pod.
 fn start_running_pod(k: &Kubectl, name: &str, script: &str) -> String {
     // PID 1 ignores SIGTERM unless it installs a handler.
     let short_grace_period = "    spec:\n      terminationGracePeriodSeconds: 1\n      restart";
-    k.apply(&job(name, "", "Never", script).replace("    spec:\n      restart", short_grace_period));
+    k.apply(
+        &job(name, "", "Never", script).replace("    spec:\n      restart", short_grace_period),
+    );
     let pod = first_pod(k, name);
     k.wait("jsonpath={.status.phase}=Running", &pod);
     pod.trim_start_matches("pod/").to_owned()
@@ -439,18 +626,46 @@ fn exec(k: &Kubectl) {
     assert_eq!(k.ok(&["exec", "job/shell", "--", "hostname"]), format!("{pod}\n"));
     let output = k.output(&["exec", &pod, "--", "sh", "-c", "echo out; echo err >&2; exit 3"]);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(3), &b"out\n"[..]), "{errors}");
-    assert!(errors.contains("err\n") && errors.contains("command terminated with exit code 3"), "{errors}");
+    assert_eq!(
+        (output.status.code(), output.stdout.as_slice()),
+        (Some(3), &b"out\n"[..]),
+        "{errors}"
+    );
+    assert!(
+        errors.contains("err\n") && errors.contains("command terminated with exit code 3"),
+        "{errors}"
+    );
     // Larger than any buffer in the stream's path.
     let sent = "0123456789".repeat(100_000);
     let output = k.with_manifest(&["exec", "-i", &pod, "--", "cat"], &sent);
-    assert!(output.status.success() && output.stdout == sent.as_bytes(), "{} bytes came back", output.stdout.len());
+    assert!(
+        output.status.success() && output.stdout == sent.as_bytes(),
+        "{} bytes came back",
+        output.stdout.len()
+    );
     let error = k.fails(&["exec", &pod, "--", "nonesuch"]);
     assert!(error.contains("exec: \"nonesuch\": executable file not found in $PATH"), "{error}");
     assert!(k.fails(&["exec", &pod, "-c", "other", "--", "true"]).contains("container other"));
     // `script` provides the terminal that `-t` needs.
-    let observed = text(&in_terminal(&k.command(&["exec", "-it", &pod, "--", "sh", "-c", &format!("tty; {PRINT_TERMINAL_SIZE}")])).output().unwrap());
-    assert!(observed.contains("/dev/pts/0") && observed.contains("33 99") && !observed.contains("Unknown stream"), "{observed}");
+    let observed = text(
+        &in_terminal(&k.command(&[
+            "exec",
+            "-it",
+            &pod,
+            "--",
+            "sh",
+            "-c",
+            &format!("tty; {PRINT_TERMINAL_SIZE}"),
+        ]))
+        .output()
+        .unwrap(),
+    );
+    assert!(
+        observed.contains("/dev/pts/0")
+            && observed.contains("33 99")
+            && !observed.contains("Unknown stream"),
+        "{observed}"
+    );
 }
 
 /// A child process that is killed on drop.
@@ -469,14 +684,33 @@ fn debug(k: &Kubectl) {
     let container = k.jsonpath(&["pod", &pod], "{.spec.containers[0].name}");
     let target = format!("--target={container}");
     let inspect_script = "tr '\\0' ' ' < /proc/1/cmdline; exit 3";
-    k.ok(&["debug", &pod, "--image=busybox", &target, "--container=look", "--", "sh", "-c", inspect_script]);
+    k.ok(&[
+        "debug",
+        &pod,
+        "--image=busybox",
+        &target,
+        "--container=look",
+        "--",
+        "sh",
+        "-c",
+        inspect_script,
+    ]);
     let exit_code_path = "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}";
-    k.watch_until(&["pods", &format!("--field-selector=metadata.name={pod}")], exit_code_path, |code| code == "3");
+    k.watch_until(
+        &["pods", &format!("--field-selector=metadata.name={pod}")],
+        exit_code_path,
+        |code| code == "3",
+    );
     assert_eq!(k.ok(&["logs", &pod, "-c", "look"]).trim(), "sleep 100000");
-    assert_eq!(k.jsonpath(&["pod", &pod], "{.status.phase}"), "Running", "an ephemeral container must not affect the Pod's phase");
+    assert_eq!(
+        k.jsonpath(&["pod", &pod], "{.status.phase}"),
+        "Running",
+        "an ephemeral container must not affect the Pod's phase"
+    );
     // With a terminal and its own PID namespace.
     let script = format!("{PRINT_TERMINAL_SIZE}; tty; echo self $$$$");
-    let arguments = ["debug", "-it", &pod, "--image=busybox", "--container=typed", "--", "sh", "-c", &script];
+    let arguments =
+        ["debug", "-it", &pod, "--image=busybox", "--container=typed", "--", "sh", "-c", &script];
     let observed = text(&in_terminal(&k.command(&arguments)).output().unwrap());
     assert!(observed.contains("/dev/pts/0") && observed.contains("self 1"), "{observed}");
     let error = k.fails(&["debug", &pod, "--image=busybox", "--target=none", "--", "true"]);
@@ -487,20 +721,49 @@ fn debug(k: &Kubectl) {
 fn attach(k: &Kubectl) {
     use std::io::{Read, Write};
     let sent = "0123456789abcde\n".repeat(50_000);
-    let run =
-        ["run", "piped", "-i", "--rm", "--quiet", "--restart=Never", "--image=busybox", "--", "sh", "-c", "cat; echo bad >&2; exit 3"];
+    let run = [
+        "run",
+        "piped",
+        "-i",
+        "--rm",
+        "--quiet",
+        "--restart=Never",
+        "--image=busybox",
+        "--",
+        "sh",
+        "-c",
+        "cat; echo bad >&2; exit 3",
+    ];
     let output = k.with_manifest(&run, &sent);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!((output.status.code(), output.stdout == sent.as_bytes()), (Some(3), true), "{} bytes: {errors}", output.stdout.len());
+    assert_eq!(
+        (output.status.code(), output.stdout == sent.as_bytes()),
+        (Some(3), true),
+        "{} bytes: {errors}",
+        output.stdout.len()
+    );
     assert!(errors.contains("bad\n") && errors.contains("terminated (Error)"), "{errors}");
     assert!(k.fails(&["get", "pod", "piped"]).contains("not found"), "--rm");
     // Interactive input on a terminal, and a second client that attaches later.
-    let script = format!("{PRINT_TERMINAL_SIZE}; while read line; do echo \"<$line>\"; [ \"$line\" = end ] && exit 0; done");
-    let mut child = in_terminal(&k.command(&["run", "typed", "-it", "--restart=Never", "--image=busybox", "--", "sh", "-c", &script]))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let script = format!(
+        "{PRINT_TERMINAL_SIZE}; while read line; do echo \"<$line>\"; [ \"$line\" = end ] && \
+         exit 0; done"
+    );
+    let mut child = in_terminal(&k.command(&[
+        "run",
+        "typed",
+        "-it",
+        "--restart=Never",
+        "--image=busybox",
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ]))
+    .stdin(Stdio::piped())
+    .stdout(Stdio::piped())
+    .spawn()
+    .unwrap();
     let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     let mut child = KillOnDrop(child);
     let mut observed = String::new();
@@ -518,14 +781,20 @@ fn attach(k: &Kubectl) {
     let late = k.with_manifest(&["attach", "-i", "typed"], "late\rend\r");
     let late_output = String::from_utf8_lossy(&late.stdout).into_owned();
     assert!(
-        late.status.success() && late_output.contains("<late>\r\n") && late_output.contains("<end>\r\n") && !late_output.contains("hello"),
+        late.status.success()
+            && late_output.contains("<late>\r\n")
+            && late_output.contains("<end>\r\n")
+            && !late_output.contains("hello"),
         "{}",
         text(&late)
     );
     read_until("<end>\r\n");
     assert!(child.0.wait().unwrap().success());
     let log = k.ok(&["logs", "typed"]);
-    assert!(log.contains("33 99\r\n") && log.contains("<hello>\r\n") && log.contains("<end>\r\n"), "{log:?}");
+    assert!(
+        log.contains("33 99\r\n") && log.contains("<hello>\r\n") && log.contains("<end>\r\n"),
+        "{log:?}"
+    );
     let error = k.fails(&["attach", "typed"]);
     assert!(error.contains("cannot attach a container in a completed pod"), "{error}");
 }
@@ -545,10 +814,20 @@ fn port_forward(k: &Kubectl) {
     use std::io::{Read, Write};
     let pod = start_running_pod(k, "echo", "exec nc -ll -p 8080 -e cat");
     k.ok(&["exec", &pod, "--", "sh", "-c", "until nc 127.0.0.1 8080 < /dev/null; do :; done"]);
-    let mut child = k.command(&["port-forward", &pod, ":8080"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = k
+        .command(&["port-forward", &pod, ":8080"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-    let port: u16 = line.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()).and_then(|port| port.parse().ok()).unwrap();
+    let port: u16 = line
+        .split("127.0.0.1:")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next())
+        .and_then(|port| port.parse().ok())
+        .unwrap();
     let sent: Vec<u8> = (0..100_000u32).flat_map(u32::to_le_bytes).collect();
     for _ in 0..3 {
         let socket = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();

@@ -18,7 +18,7 @@ use std::{
 
 use fixture::{Kubectl, Server, newest_kubectl, objects::object};
 use libtest_mimic::{Arguments, Trial};
-use network::{TestHost, SWITCH, wait_for_exit, create_token, processes_with};
+use network::{SWITCH, TestHost, create_token, processes_with, wait_for_exit};
 use piecework_harness::{Requirement, guard};
 
 fn main() {
@@ -64,11 +64,18 @@ fn marker(number: u32) -> String {
 fn long_running_job(name: &str, marker: &str, placement: &str) -> String {
     let tolerations: String = ["unreachable", "not-ready"]
         .iter()
-        .map(|taint| format!("      - {{key: node.kubernetes.io/{taint}, operator: Exists, effect: NoExecute, tolerationSeconds: 1}}\n"))
+        .map(|taint| {
+            format!(
+                "      - {{key: node.kubernetes.io/{taint}, operator: Exists, \
+             effect: NoExecute, tolerationSeconds: 1}}\n"
+            )
+        })
         .collect();
     format!(
-        "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: {name}}}\nspec:\n  backoffLimit: 10\n  template:\n    spec:\n      restartPolicy: Never\n      \
-         terminationGracePeriodSeconds: 1\n{placement}      tolerations:\n{tolerations}      containers:\n      - name: main\n        image: busybox\n        \
+        "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: {name}}}\nspec:\n  \
+         backoffLimit: 10\n  template:\n    spec:\n      restartPolicy: Never\n      \
+         terminationGracePeriodSeconds: 1\n{placement}      tolerations:\n\
+         {tolerations}      containers:\n      - name: main\n        image: busybox\n        \
          command: [sleep, \"{marker}\"]\n"
     )
 }
@@ -76,8 +83,9 @@ fn long_running_job(name: &str, marker: &str, placement: &str) -> String {
 /// Returns a preferred, not required, affinity for `node`.
 fn preferred_affinity(node: &str) -> String {
     format!(
-        "      affinity: {{nodeAffinity: {{preferredDuringSchedulingIgnoredDuringExecution: [{{weight: 100, preference: {{matchExpressions: \
-         [{{key: kubernetes.io/hostname, operator: In, values: [{node}]}}]}}}}]}}}}\n"
+        "      affinity: {{nodeAffinity: {{preferredDuringSchedulingIgnoredDuringExecution: \
+         [{{weight: 100, preference: {{matchExpressions: [{{key: kubernetes.io/hostname, \
+         operator: In, values: [{node}]}}]}}}}]}}}}\n"
     )
 }
 
@@ -94,7 +102,13 @@ fn two_agents() {
     );
     let (token, hash) = create_token(directory.path(), &server.data);
     // One agent pins the CA by hash; the other verifies it by the token's signature.
-    one.start_agent(&["--token-file", token.to_str().unwrap(), "--ca-cert-hash", &hash, "--node-labels=disk=ssd"]);
+    one.start_agent(&[
+        "--token-file",
+        token.to_str().unwrap(),
+        "--ca-cert-hash",
+        &hash,
+        "--node-labels=disk=ssd",
+    ]);
     two.start_agent(&["--token-file", token.to_str().unwrap()]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     for node in ["one", "two"] {
@@ -108,7 +122,11 @@ fn two_agents() {
     check_partition(&k, &one);
     check_node_deletion(&k);
     check_node_takeover(&k, &mut one);
-    assert!(!one.log().contains("panicked") && !two.log().contains("panicked") && !server.log().contains("panicked"));
+    assert!(
+        !one.log().contains("panicked")
+            && !two.log().contains("panicked")
+            && !server.log().contains("panicked")
+    );
 
     server.delete_workloads();
     one.stop_agent();
@@ -118,17 +136,24 @@ fn two_agents() {
 /// Waits for a Node, which need not exist yet, to become ready.
 fn wait_until_ready(k: &Kubectl, node: &str) {
     let selector = ["nodes", &format!("--field-selector=metadata.name={node}")];
-    let observed = k.watch_until(&selector, "{.status.conditions[?(@.type==\"Ready\")].status}", |line| line == "True");
+    let observed =
+        k.watch_until(&selector, "{.status.conditions[?(@.type==\"Ready\")].status}", |line| {
+            line == "True"
+        });
     assert!(observed.is_some(), "node {node} is not ready: {}", k.ok(&["get", "nodes"]));
 }
 
 fn check_registration(k: &Kubectl) {
     let nodes = object(k, &["nodes"]);
     let nodes = nodes["items"].as_array().unwrap();
-    let ranges: BTreeSet<&str> = nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()).collect();
+    let ranges: BTreeSet<&str> =
+        nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()).collect();
     assert_eq!(ranges.len(), 2, "each node needs its own Pod CIDR: {nodes:?}");
     let one = object(k, &["node", "one"]);
-    assert_eq!((&one["metadata"]["labels"]["disk"], &one["status"]["addresses"][0]["address"]), (&"ssd".into(), &"10.77.0.1".into()));
+    assert_eq!(
+        (&one["metadata"]["labels"]["disk"], &one["status"]["addresses"][0]["address"]),
+        (&"ssd".into(), &"10.77.0.1".into())
+    );
     assert!(one["status"]["capacity"]["memory"].is_string());
     // The client and serving certificates of both nodes are approved automatically. Other requests
     // need manual approval.
@@ -136,13 +161,19 @@ fn check_registration(k: &Kubectl) {
         k.wait("jsonpath={.status.certificate}", &format!("csr/{}", wait_for_csr(k, requestor)));
     }
     let all = k.ok(&["get", "csr"]);
-    assert_eq!(all.lines().filter(|line| line.trim_end().ends_with("Approved,Issued")).count(), 4, "{all}");
+    assert_eq!(
+        all.lines().filter(|line| line.trim_end().ends_with("Approved,Issued")).count(),
+        4,
+        "{all}"
+    );
     assert!(all.contains("system:bootstrap:"), "{all}");
     check_manual_csr_approval(k);
 }
 
 fn wait_for_csr(k: &Kubectl, requestor: &str) -> String {
-    let observed = k.watch_until(&["csr"], "{.spec.username} {.metadata.name}", |line| line.starts_with(requestor));
+    let observed = k.watch_until(&["csr"], "{.spec.username} {.metadata.name}", |line| {
+        line.starts_with(requestor)
+    });
     observed.unwrap().split_once(' ').unwrap().1.to_owned()
 }
 
@@ -154,8 +185,10 @@ fn check_manual_csr_approval(k: &Kubectl) {
     let pem = params.serialize_request(&key).unwrap().pem().unwrap();
     let encoded: String = encode(pem.as_bytes());
     k.apply(&format!(
-        "apiVersion: certificates.k8s.io/v1\nkind: CertificateSigningRequest\nmetadata: {{name: ann}}\nspec:\n  request: {encoded}\n  \
-         signerName: kubernetes.io/kube-apiserver-client\n  expirationSeconds: 600\n  usages: [client auth]\n"
+        "apiVersion: certificates.k8s.io/v1\nkind: CertificateSigningRequest\n\
+         metadata: {{name: ann}}\nspec:\n  request: {encoded}\n  \
+         signerName: kubernetes.io/kube-apiserver-client\n  expirationSeconds: 600\n  \
+         usages: [client auth]\n"
     ));
     assert!(k.ok(&["get", "csr", "ann"]).contains("Pending"));
     k.ok(&["certificate", "approve", "ann"]);
@@ -169,13 +202,19 @@ fn encode(bytes: &[u8]) -> String {
 
 fn check_topology_spread(k: &Kubectl) {
     k.apply(
-        "apiVersion: batch/v1\nkind: Job\nmetadata: {name: spread}\nspec:\n  completions: 6\n  parallelism: 6\n  template:\n    metadata: {labels: {app: spread}}\n    \
-         spec:\n      restartPolicy: Never\n      topologySpreadConstraints: [{maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, \
-         labelSelector: {matchLabels: {app: spread}}}]\n      containers: [{name: main, image: busybox, command: [sh, -c, \"echo here\"]}]\n",
+        "apiVersion: batch/v1\nkind: Job\nmetadata: {name: spread}\nspec:\n  completions: 6\n  \
+         parallelism: 6\n  template:\n    metadata: {labels: {app: spread}}\n    spec:\n      \
+         restartPolicy: Never\n      topologySpreadConstraints: [{maxSkew: 1, topologyKey: \
+         kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: \
+         {app: spread}}}]\n      containers: [{name: main, image: busybox, command: [sh, -c, \
+         \"echo here\"]}]\n",
     );
     k.wait("condition=Complete", "job/spread");
-    let nodes: BTreeSet<String> =
-        k.jsonpath(&["pods", "-l", "job-name=spread"], "{.items[*].spec.nodeName}").split_whitespace().map(str::to_owned).collect();
+    let nodes: BTreeSet<String> = k
+        .jsonpath(&["pods", "-l", "job-name=spread"], "{.items[*].spec.nodeName}")
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect();
     assert_eq!(nodes, BTreeSet::from(["one".to_owned(), "two".to_owned()]));
     let logs = k.ok(&["logs", "-l", "job-name=spread"]);
     assert_eq!(logs.lines().filter(|line| *line == "here").count(), 6, "{logs}");
@@ -184,10 +223,13 @@ fn check_topology_spread(k: &Kubectl) {
 /// Reaches a Pod through the API server, by node port, and across nodes by Pod IP and Service.
 fn check_networking(k: &Kubectl, one: &TestHost) {
     k.apply(
-        "apiVersion: v1\nkind: Pod\nmetadata: {name: web, labels: {app: web}}\nspec:\n  nodeName: two\n  terminationGracePeriodSeconds: 1\n  containers:\n  - name: main\n    \
-         image: busybox\n    command: [sh, -c, \"mkdir /www; echo hello > /www/index.html; exec httpd -f -vv -p 8080 -h /www\"]\n    \
-         readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}\n\
-         ---\napiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080, nodePort: 30080}]}\n",
+        "apiVersion: v1\nkind: Pod\nmetadata: {name: web, labels: {app: web}}\nspec:\n  \
+         nodeName: two\n  terminationGracePeriodSeconds: 1\n  containers:\n  - name: main\n    \
+         image: busybox\n    command: [sh, -c, \"mkdir /www; echo hello > /www/index.html; \
+         exec httpd -f -vv -p 8080 -h /www\"]\n    readinessProbe: {httpGet: {port: 8080}, \
+         periodSeconds: 1}\n---\napiVersion: v1\nkind: Service\nmetadata: {name: web}\n\
+         spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080, \
+         nodePort: 30080}]}\n",
     );
     k.wait("condition=Ready", "pod/web");
     assert_eq!(k.ok(&["exec", "web", "--", "cat", "/www/index.html"]), "hello\n");
@@ -196,9 +238,13 @@ fn check_networking(k: &Kubectl, one: &TestHost) {
     check_proxy(k);
     let address = k.jsonpath(&["pod", "web"], "{.status.podIP}");
     k.apply(&format!(
-        "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: client}}\nspec:\n  backoffLimit: 3\n  template:\n    spec:\n      restartPolicy: OnFailure\n      \
-         nodeSelector: {{disk: ssd}}\n      containers:\n      - name: main\n        image: busybox\n        command: [sh, -ec, \"timeout 10 wget -qO- http://{address}:8080/; \
-         timeout 10 wget -qO- http://web/; timeout 10 wget -qO- http://10.77.0.1:30080/; timeout 10 wget -qO- http://10.77.0.2:30080/\"]\n"
+        "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: client}}\nspec:\n  backoffLimit: 3\n  \
+         template:\n    spec:\n      restartPolicy: OnFailure\n      \
+         nodeSelector: {{disk: ssd}}\n      containers:\n      - name: main\n        \
+         image: busybox\n        command: [sh, -ec, \"timeout 10 wget -qO- \
+         http://{address}:8080/; timeout 10 wget -qO- http://web/; \
+         timeout 10 wget -qO- http://10.77.0.1:30080/; \
+         timeout 10 wget -qO- http://10.77.0.2:30080/\"]\n"
     ));
     k.wait("condition=Complete", "job/client");
     let logs = k.ok(&["logs", "job/client"]);
@@ -208,24 +254,36 @@ fn check_networking(k: &Kubectl, one: &TestHost) {
         assert!(http_get(node, 30_080).ends_with("hello\n"), "{node}");
     }
     for ip in ["127.0.0.1", "10.77.0.1"] {
-        let get = format!("exec 3<>/dev/tcp/{ip}/30080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3");
+        let get = format!(
+            "exec 3<>/dev/tcp/{ip}/30080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3"
+        );
         let output = one.command("timeout").args(["30", "bash", "-c", &get]).output().unwrap();
         assert!(output.stdout.ends_with(b"hello\n"), "{ip}: {output:?}");
     }
     let ip = k.jsonpath(&["pods", "-l", "job-name=client"], "{.items[0].status.podIP}");
     let observed = k.ok(&["logs", "web"]);
-    assert!(observed.contains(&ip), "the client Pod's source address {ip} must be preserved: {observed}");
+    assert!(
+        observed.contains(&ip),
+        "the client Pod's source address {ip} must be preserved: {observed}"
+    );
     k.ok(&["delete", "--timeout=60s", "pod/web", "service/web", "job/client", "job/spread"]);
 }
 
 /// Proxies HTTP through the API server to a Pod, a Service and a node's agent.
 fn check_proxy(k: &Kubectl) {
-    let endpoint =
-        k.watch_until(&["endpoints", "--field-selector=metadata.name=web"], "{.subsets[*].addresses[*].ip}", |line| !line.is_empty());
+    let endpoint = k.watch_until(
+        &["endpoints", "--field-selector=metadata.name=web"],
+        "{.subsets[*].addresses[*].ip}",
+        |line| !line.is_empty(),
+    );
     assert!(endpoint.is_some());
     let raw = |path: &str| format!("--raw=/api/v1/namespaces/{}/{path}", k.namespace);
     for target in ["pods/web:8080", "services/web:80", "services/web"] {
-        assert_eq!(k.ok(&["get", &raw(&format!("{target}/proxy/index.html"))]), "hello\n", "{target}");
+        assert_eq!(
+            k.ok(&["get", &raw(&format!("{target}/proxy/index.html"))]),
+            "hello\n",
+            "{target}"
+        );
     }
     let stderr = k.fails(&["get", &raw("pods/web:9/proxy/")]);
     assert!(stderr.contains("error trying to reach service"), "{stderr}");
@@ -233,10 +291,20 @@ fn check_proxy(k: &Kubectl) {
 }
 
 fn check_port_forward(k: &Kubectl) {
-    let mut child = k.command(&["port-forward", "pod/web", ":8080"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = k
+        .command(&["port-forward", "pod/web", ":8080"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-    let port: u16 = line.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()).and_then(|port| port.parse().ok()).unwrap();
+    let port: u16 = line
+        .split("127.0.0.1:")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next())
+        .and_then(|port| port.parse().ok())
+        .unwrap();
     let response = http_get("127.0.0.1", port);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -254,9 +322,22 @@ fn http_get(address: &str, port: u16) -> String {
 
 /// Waits until the Job has a Pod that runs on the node.
 fn wait_until_running_on(k: &Kubectl, job: &str, node: &str) {
-    let selector = ["pods", "-l", &format!("job-name={job}"), "--field-selector", &format!("spec.nodeName={node}")];
-    let observed = k.watch_until(&selector, "{.status.phase}{.metadata.deletionTimestamp}", |line| line == "Running");
-    assert!(observed.is_some(), "no Pod of {job} runs on {node}: {}", k.ok(&["get", "pods,nodes", "-o", "wide"]));
+    let selector = [
+        "pods",
+        "-l",
+        &format!("job-name={job}"),
+        "--field-selector",
+        &format!("spec.nodeName={node}"),
+    ];
+    let observed =
+        k.watch_until(&selector, "{.status.phase}{.metadata.deletionTimestamp}", |line| {
+            line == "Running"
+        });
+    assert!(
+        observed.is_some(),
+        "no Pod of {job} runs on {node}: {}",
+        k.ok(&["get", "pods,nodes", "-o", "wide"])
+    );
 }
 
 /// Waits for the Job's only Pod to run on `node`, and returns its name and its container's PID.
@@ -264,7 +345,16 @@ fn only_pod(k: &Kubectl, job: &str, node: &str, marker: &str) -> (String, i32) {
     wait_until_running_on(k, job, node);
     let pod = k.jsonpath(&["pods", "-l", &format!("job-name={job}")], "{.items[*].metadata.name}");
     // The container process may not have called exec yet.
-    k.ok(&["exec", &pod, "--", "timeout", "30", "sh", "-c", &format!("until grep -q {marker} /proc/1/cmdline; do :; done")]);
+    k.ok(&[
+        "exec",
+        &pod,
+        "--",
+        "timeout",
+        "30",
+        "sh",
+        "-c",
+        &format!("until grep -q {marker} /proc/1/cmdline; do :; done"),
+    ]);
     let pids = processes_with(marker);
     assert_eq!(pids.len(), 1, "processes of {marker}");
     (pod, pids[0])
@@ -287,7 +377,10 @@ fn check_agent_crash(k: &Kubectl, two: &mut TestHost) {
     let (pod, container_pid) = only_pod(k, "killed", "two", &marker(2));
     two.kill_agent();
     wait_until_running_on(k, "killed", "one");
-    assert!(processes_with(&marker(2)).contains(&container_pid), "the container must keep running without its agent");
+    assert!(
+        processes_with(&marker(2)).contains(&container_pid),
+        "the container must keep running without its agent"
+    );
     // The agent has a client certificate, so it no longer needs the token.
     two.start_agent(&[]);
     wait_for_exit(container_pid, "the container whose Pod was replaced while the agent was down");
@@ -301,9 +394,15 @@ fn check_partition(k: &Kubectl, one: &TestHost) {
     let (pod, container_pid) = only_pod(k, "cut", "one", &marker(3));
     one.set_connected(false);
     wait_until_running_on(k, "cut", "two");
-    assert!(k.jsonpath(&["node", "one"], "{.status.conditions[?(@.type==\"Ready\")].status}") == "Unknown");
+    assert!(
+        k.jsonpath(&["node", "one"], "{.status.conditions[?(@.type==\"Ready\")].status}")
+            == "Unknown"
+    );
     one.set_connected(true);
-    wait_for_exit(container_pid, "the container whose Pod was replaced while the node was partitioned");
+    wait_for_exit(
+        container_pid,
+        "the container whose Pod was replaced while the node was partitioned",
+    );
     wait_until_ready(k, "one");
     check_lost_pod_counted_once(k, "cut", &pod);
 }
@@ -311,10 +410,15 @@ fn check_partition(k: &Kubectl, one: &TestHost) {
 /// A Node deleted while its agent runs is recreated with the same Pod CIDR, so that its Pods stay
 /// reachable.
 fn check_node_deletion(k: &Kubectl) {
-    let (uid, range) = (k.jsonpath(&["node", "two"], "{.metadata.uid}"), k.jsonpath(&["node", "two"], "{.spec.podCIDR}"));
+    let (uid, range) = (
+        k.jsonpath(&["node", "two"], "{.metadata.uid}"),
+        k.jsonpath(&["node", "two"], "{.spec.podCIDR}"),
+    );
     k.ok(&["delete", "node", "two"]);
     let selector = ["nodes", "--field-selector=metadata.name=two"];
-    let recreated = k.watch_until(&selector, "{.metadata.uid} {.spec.podCIDR}", |line| !line.starts_with(&uid) && line.ends_with(&range));
+    let recreated = k.watch_until(&selector, "{.metadata.uid} {.spec.podCIDR}", |line| {
+        !line.starts_with(&uid) && line.ends_with(&range)
+    });
     assert!(recreated.is_some(), "node two was not recreated with {range}");
 }
 

@@ -31,8 +31,24 @@ impl SmallDisk {
     fn ext4(path: PathBuf, size: &str) -> Self {
         let file = path.with_extension("ext4");
         fs::create_dir(&path).unwrap();
-        assert!(Command::new("mke2fs").args(["-q", "-t", "ext4"]).arg(&file).arg(size).output().unwrap().status.success());
-        assert!(Command::new("mount").args(["-o", "loop"]).args([&file, &path]).status().unwrap().success());
+        assert!(
+            Command::new("mke2fs")
+                .args(["-q", "-t", "ext4"])
+                .arg(&file)
+                .arg(size)
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        assert!(
+            Command::new("mount")
+                .args(["-o", "loop"])
+                .args([&file, &path])
+                .status()
+                .unwrap()
+                .success()
+        );
         SmallDisk(path)
     }
 }
@@ -49,7 +65,8 @@ fn evicts_pod_that_fills_the_disk() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::new(directory.path().join("data"), "size=300m,mode=0700");
     fixture::import_busybox(&disk.0);
-    let arguments = ["--eviction-hard=nodefs.available<40%", "--eviction-pressure-transition-period=0s"];
+    let arguments =
+        ["--eviction-hard=nodefs.available<40%", "--eviction-pressure-transition-period=0s"];
     let mut server = Server::start_in(&disk.0, &arguments);
     let k = Kubectl::new(&newest_kubectl(), &server, "full");
     let bystander = fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000");
@@ -58,32 +75,60 @@ fn evicts_pod_that_fills_the_disk() {
     // The replacement Pod sees the marker file and succeeds.
     let shared_dir = directory.path().join("mark");
     fs::create_dir(&shared_dir).unwrap();
-    let script = "test -e /mark/seen && exit 0; touch /mark/seen; echo > /small; cat /dev/zero > /scratch/big; sleep 100000";
-    let rules = "  podFailurePolicy:\n    rules:\n    - action: Ignore\n      onPodConditions: [{type: DisruptionTarget}]\n";
-    let greedy = with_host_path(&shared_dir, "/mark", &fixture::job("greedy", rules, "Never", script))
-        .replace("volumes: [", "volumes: [{name: scratch, emptyDir: {}}, ")
-        .replace("volumeMounts: [", "volumeMounts: [{name: scratch, mountPath: /scratch}, ");
+    let script = "test -e /mark/seen && exit 0; touch /mark/seen; echo > /small; \
+         cat /dev/zero > /scratch/big; sleep 100000";
+    let rules = "  podFailurePolicy:\n    rules:\n    - action: Ignore\n      \
+         onPodConditions: [{type: DisruptionTarget}]\n";
+    let greedy =
+        with_host_path(&shared_dir, "/mark", &fixture::job("greedy", rules, "Never", script))
+            .replace("volumes: [", "volumes: [{name: scratch, emptyDir: {}}, ")
+            .replace("volumeMounts: [", "volumeMounts: [{name: scratch, mountPath: /scratch}, ");
     k.apply(&greedy);
     k.wait("condition=complete", "job/greedy");
     let pods = object(&k, &["pods", "-l", "job-name=greedy"]);
-    let evicted =
-        pods["items"].as_array().unwrap().iter().find(|pod| pod["status"]["reason"] == "Evicted").unwrap_or_else(|| panic!("{pods:#}"));
+    let evicted = pods["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|pod| pod["status"]["reason"] == "Evicted")
+        .unwrap_or_else(|| panic!("{pods:#}"));
     assert_eq!(evicted["status"]["phase"], "Failed");
     let message = evicted["status"]["message"].as_str().unwrap();
-    assert!(message.starts_with("The node was low on resource: ephemeral-storage. Threshold quantity: 120Mi, available: "), "{message}");
     assert!(
-        message.contains("Container main was using ") && message.ends_with("request is 0, has larger consumption of ephemeral-storage. "),
+        message.starts_with(
+            "The node was low on resource: ephemeral-storage. Threshold quantity: 120Mi, \
+             available: "
+        ),
+        "{message}"
+    );
+    assert!(
+        message.contains("Container main was using ")
+            && message.ends_with("request is 0, has larger consumption of ephemeral-storage. "),
         "{message}"
     );
     let conditions = evicted["status"]["conditions"].as_array().unwrap();
-    let target = conditions.iter().find(|condition| condition["type"] == "DisruptionTarget").unwrap();
-    assert_eq!((&target["status"], &target["reason"]), (&"True".into(), &"TerminationByKubelet".into()));
+    let target =
+        conditions.iter().find(|condition| condition["type"] == "DisruptionTarget").unwrap();
+    assert_eq!(
+        (&target["status"], &target["reason"]),
+        (&"True".into(), &"TerminationByKubelet".into())
+    );
     let bystander = object(&k, &["pods", "-l", "job-name=modest"]);
-    assert_eq!((bystander["items"].as_array().unwrap().len(), &bystander["items"][0]["status"]["phase"]), (1, &"Running".into()), "{bystander:#}");
+    assert_eq!(
+        (bystander["items"].as_array().unwrap().len(), &bystander["items"][0]["status"]["phase"]),
+        (1, &"Running".into()),
+        "{bystander:#}"
+    );
     let node = object(&k, &["nodes"]);
-    assert_eq!(node["items"][0]["spec"]["taints"], Value::Null, "disk pressure should have cleared: {node:#}");
+    assert_eq!(
+        node["items"][0]["spec"]["taints"],
+        Value::Null,
+        "disk pressure should have cleared: {node:#}"
+    );
     let events = k.ok(&["get", "events", "-A"]);
-    for reason in ["EvictionThresholdMet", "NodeHasDiskPressure", "NodeHasNoDiskPressure", "Evicted"] {
+    for reason in
+        ["EvictionThresholdMet", "NodeHasDiskPressure", "NodeHasNoDiskPressure", "Evicted"]
+    {
         assert!(events.contains(reason), "{reason}: {events}");
     }
     server.stop();
@@ -97,7 +142,11 @@ fn reclaims_logs_before_evicting() {
     fixture::import_busybox(&disk.0);
     let mut server = Server::start_in(
         &disk.0,
-        &["--eviction-hard=nodefs.available<8Mi", "--eviction-pressure-transition-period=0s", "--node-name=here"],
+        &[
+            "--eviction-hard=nodefs.available<8Mi",
+            "--eviction-pressure-transition-period=0s",
+            "--node-name=here",
+        ],
     );
     let k = Kubectl::new(&newest_kubectl(), &server, "logs");
     k.apply(&fixture::job("running", "  backoffLimit: 0\n", "Never", "sleep 100000"));
@@ -134,13 +183,23 @@ fn container_survives_a_full_disk() {
     assert!(Command::new("mkfifo").args([&go, &reply]).status().unwrap().success());
     // If the shim exited, the container would be killed and never write `alive`.
     let script = "cat /mark/go; echo lost; sleep 0.5; echo alive > /mark/said";
-    let manifest = with_host_path(directory.path(), "/mark", &fixture::job("late", "  backoffLimit: 0\n", "Never", script));
+    let manifest = with_host_path(
+        directory.path(),
+        "/mark",
+        &fixture::job("late", "  backoffLimit: 0\n", "Never", script),
+    );
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/late");
     let filler = disk.0.join("filling");
-    let full = std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(&filler).unwrap()).unwrap_err();
+    let full = std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(&filler).unwrap())
+        .unwrap_err();
     assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
-    let stderr = k.fails(&["create", "configmap", "large", &format!("--from-literal=key={}", "x".repeat(100_000))]);
+    let stderr = k.fails(&[
+        "create",
+        "configmap",
+        "large",
+        &format!("--from-literal=key={}", "x".repeat(100_000)),
+    ]);
     assert!(stderr.contains("database or disk is full"), "{stderr}");
     fs::write(&go, "go\n").unwrap();
     let output = Command::new("timeout").arg("60").arg("cat").arg(&reply).output().unwrap();
@@ -160,9 +219,14 @@ fn killed_server_restarts_on_a_full_disk() {
     k.ok(&["create", "configmap", "old"]);
     server.kill();
     // Large writes leave a few blocks free, so continue with smaller ones.
-    for (number, bytes) in (0..).zip(std::iter::successors(Some(1 << 20), |bytes| Some((bytes / 2).max(1024)))) {
+    for (number, bytes) in
+        (0..).zip(std::iter::successors(Some(1 << 20), |bytes| Some((bytes / 2).max(1024))))
+    {
         let mut file = fs::File::create(disk.0.join(format!("filling-{number}"))).unwrap();
-        while std::io::Write::write_all(&mut file, &vec![0; bytes]).and_then(|()| file.sync_data()).is_ok() {}
+        while std::io::Write::write_all(&mut file, &vec![0; bytes])
+            .and_then(|()| file.sync_data())
+            .is_ok()
+        {}
         if file.metadata().unwrap().len() == 0 && bytes == 1024 {
             break;
         }
@@ -178,7 +242,8 @@ fn killed_server_restarts_on_a_full_disk() {
 #[host_test(Root)]
 fn evicts_pod_that_exhausts_pids() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let [data, pid_max_file, shared_dir] = ["data", "pid_max", "mark"].map(|name| directory.path().join(name));
+    let [data, pid_max_file, shared_dir] =
+        ["data", "pid_max", "mark"].map(|name| directory.path().join(name));
     let load = fs::read_to_string("/proc/loadavg").unwrap();
     let pid_max = 2 * load.split(['/', ' ']).nth(4).unwrap().parse::<u64>().unwrap() + 1000;
     fs::write(&pid_max_file, pid_max.to_string()).unwrap();
@@ -193,14 +258,24 @@ fn evicts_pod_that_exhausts_pids() {
     let k = Kubectl::new(&newest_kubectl(), &server, "forks");
     k.apply(&fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000"));
     k.wait("jsonpath={.status.ready}=1", "job/modest");
-    let script = format!("(for n in $(seq {pid_max}); do sleep 100000 & echo >> /mark/forks; done); exec sleep 100000");
-    k.apply(&with_host_path(&shared_dir, "/mark", &fixture::job("greedy", "  backoffLimit: 0\n", "Never", &script)));
+    let script = format!(
+        "(for n in $(seq {pid_max}); do sleep 100000 & echo >> /mark/forks; done); \
+         exec sleep 100000"
+    );
+    k.apply(&with_host_path(
+        &shared_dir,
+        "/mark",
+        &fixture::job("greedy", "  backoffLimit: 0\n", "Never", &script),
+    ));
     k.wait("condition=failed", "job/greedy");
     let message = k.jsonpath(&["pods", "-l", "job-name=greedy"], "{.items[0].status.message}");
     assert!(message.starts_with("The node was low on resource: pids. "), "{message}");
     let forks = shared_dir.join("forks").metadata().unwrap().len();
     assert!(forks <= pid_max - pid_max / 10, "{forks} of {pid_max}");
-    assert_eq!(k.jsonpath(&["pods", "-l", "job-name=modest"], "{.items[0].status.phase}"), "Running");
+    assert_eq!(
+        k.jsonpath(&["pods", "-l", "job-name=modest"], "{.items[0].status.phase}"),
+        "Running"
+    );
     server.stop();
 }
 
@@ -209,7 +284,11 @@ struct PidsCgroup(PathBuf);
 
 impl PidsCgroup {
     fn new() -> Self {
-        let root = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"].into_iter().map(Path::new).find(|root| root.exists()).unwrap();
+        let root = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"]
+            .into_iter()
+            .map(Path::new)
+            .find(|root| root.exists())
+            .unwrap();
         let path = root.join(format!("piecework-test-{}", std::process::id()));
         fs::create_dir(&path).unwrap();
         PidsCgroup(path)
@@ -239,10 +318,11 @@ fn works_when_no_thread_can_be_spawned() {
     cgroup.write("pids.max", "0");
     // The first line is the current Lease, which is renewed every ten seconds.
     let mut updates = 0;
-    let renewed = k.watch_until(&["leases", "--namespace=kube-node-lease"], "{.spec.renewTime}", |_| {
-        updates += 1;
-        updates == 4
-    });
+    let renewed =
+        k.watch_until(&["leases", "--namespace=kube-node-lease"], "{.spec.renewTime}", |_| {
+            updates += 1;
+            updates == 4
+        });
     assert!(renewed.is_some(), "{}", server.log());
     k.apply(&fixture::job("late", "  backoffLimit: 0\n", "Never", "echo alive"));
     k.wait("condition=complete", "job/late");
@@ -255,26 +335,45 @@ fn works_when_no_thread_can_be_spawned() {
 /// directory. It requires `--allow-host-image`.
 #[host_test(Root)]
 fn runs_the_host_image() {
-    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var/tmp").unwrap();
+    let directory =
+        tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var/tmp").unwrap();
     // Not below /var/tmp, which is hidden anyway.
     let data = tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var").unwrap();
     let state = data.path().join("data");
     let mut server = Server::start_in(&state, &["--allow-host-image"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "host");
     let script = format!(
-        "test -z \"$(ls -A {0})\" && echo hidden; ls -A /proc/1/root/tmp; rm -rf /etc/passwd /usr/bin/env && echo changed > /etc/piecework-test && cat /etc/piecework-test; /usr/bin/perl -e 'print 6 * 7, \"\\n\"'",
+        "test -z \"$(ls -A {0})\" && echo hidden; ls -A /proc/1/root/tmp; \
+         rm -rf /etc/passwd /usr/bin/env && echo changed > /etc/piecework-test && \
+         cat /etc/piecework-test; /usr/bin/perl -e 'print 6 * 7, \"\\n\"'",
         state.display()
     );
-    k.apply(&fixture::job("perl", "  backoffLimit: 0\n", "Never", &script).replace("image: busybox", "image: piecework.dev/host"));
+    k.apply(
+        &fixture::job("perl", "  backoffLimit: 0\n", "Never", &script)
+            .replace("image: busybox", "image: piecework.dev/host"),
+    );
     k.wait("condition=complete", "job/perl");
     assert_eq!(k.ok(&["logs", "job/perl"]), "hidden\nchanged\n42\n");
-    assert!(fs::exists("/etc/passwd").unwrap() && fs::exists("/usr/bin/env").unwrap() && !fs::exists("/etc/piecework-test").unwrap());
+    assert!(
+        fs::exists("/etc/passwd").unwrap()
+            && fs::exists("/usr/bin/env").unwrap()
+            && !fs::exists("/etc/piecework-test").unwrap()
+    );
     // Each new Pod sees the host's current files.
     let (file, next) = (data.path().join("file"), data.path().join("next"));
     for content in ["none", "one", "two"] {
         let pod = format!("sees-{content}");
         let script = format!("cat {} 2>/dev/null || echo none", file.display());
-        k.ok(&["run", &pod, "--image=piecework.dev/host", "--restart=Never", "--", "sh", "-c", &script]);
+        k.ok(&[
+            "run",
+            &pod,
+            "--image=piecework.dev/host",
+            "--restart=Never",
+            "--",
+            "sh",
+            "-c",
+            &script,
+        ]);
         k.wait("jsonpath={.status.phase}=Succeeded", &format!("pod/{pod}"));
         assert_eq!(k.ok(&["logs", &pod]).trim(), content);
         fs::write(&next, if content == "none" { "one" } else { "two" }).unwrap();
@@ -282,8 +381,12 @@ fn runs_the_host_image() {
     }
     k.ok(&["create", "namespace", "guarded"]);
     k.ok(&["label", "namespace", "guarded", "pod-security.kubernetes.io/enforce=baseline"]);
-    let stderr = k.fails(&["run", "-n", "guarded", "x", "--image=piecework.dev/host", "--restart=Never"]);
-    assert!(stderr.contains("host image (container \"x\" must not use the image piecework.dev/host)"), "{stderr}");
+    let stderr =
+        k.fails(&["run", "-n", "guarded", "x", "--image=piecework.dev/host", "--restart=Never"]);
+    assert!(
+        stderr.contains("host image (container \"x\" must not use the image piecework.dev/host)"),
+        "{stderr}"
+    );
     server.stop();
     drop(server);
 
@@ -291,12 +394,19 @@ fn runs_the_host_image() {
     let k = Kubectl::new(&newest_kubectl(), &server, "host");
     k.ok(&["run", "off", "--image=piecework.dev/host", "--restart=Never", "--", "true"]);
     k.wait("jsonpath={.status.containerStatuses[0].state.waiting.reason}=ErrImagePull", "pod/off");
-    let message = k.jsonpath(&["pod", "off"], "{.status.containerStatuses[0].state.waiting.message}");
+    let message =
+        k.jsonpath(&["pod", "off"], "{.status.containerStatuses[0].state.waiting.message}");
     assert!(message.contains("enable it with --allow-host-image"), "{message}");
-    k.wait("jsonpath={.status.containerStatuses[0].state.waiting.reason}=ImagePullBackOff", "pod/off");
+    k.wait(
+        "jsonpath={.status.containerStatuses[0].state.waiting.reason}=ImagePullBackOff",
+        "pod/off",
+    );
     server.stop();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    assert!(!mounts.contains("host-image") || !mounts.contains(state.to_str().unwrap()), "{mounts}");
+    assert!(
+        !mounts.contains("host-image") || !mounts.contains(state.to_str().unwrap()),
+        "{mounts}"
+    );
 }
 
 /// Simulates dnsmasq listening on all addresses, and the route of another cluster's node.
@@ -307,17 +417,36 @@ fn coexists_with_host_resolver_and_routes() {
     fixture::import_busybox(&data);
     // Applies to this thread and its children. No package can be downloaded after this.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-    let network = "ip link set lo up; ip link add one type veth peer name two; ip link set one up; ip link set two up; \
-                   ip address add 192.0.2.1/24 dev one; ip route add 10.250.0.0/22 via 192.0.2.2 proto 112";
+    let network = "ip link set lo up; ip link add one type veth peer name two; \
+         ip link set one up; ip link set two up; ip address add 192.0.2.1/24 dev one; \
+         ip route add 10.250.0.0/22 via 192.0.2.2 proto 112";
     assert!(Command::new("sh").args(["-ec", network]).status().unwrap().success());
-    let _dns_sockets = (std::net::UdpSocket::bind("0.0.0.0:53").unwrap(), std::net::TcpListener::bind("0.0.0.0:53").unwrap());
+    let _dns_sockets = (
+        std::net::UdpSocket::bind("0.0.0.0:53").unwrap(),
+        std::net::TcpListener::bind("0.0.0.0:53").unwrap(),
+    );
     let server = Server::start_in(&data, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "names");
-    for (name, network) in [("asks", ""), ("on-host", "hostNetwork: true\n      dnsPolicy: ClusterFirstWithHostNet\n      ")] {
-        let job = fixture::job(name, "", "Never", "nslookup -type=a kubernetes.default.svc.cluster.local | grep 10.96.0.1");
+    for (name, network) in [
+        ("asks", ""),
+        ("on-host", "hostNetwork: true\n      dnsPolicy: ClusterFirstWithHostNet\n      "),
+    ] {
+        let job = fixture::job(
+            name,
+            "",
+            "Never",
+            "nslookup -type=a kubernetes.default.svc.cluster.local | grep 10.96.0.1",
+        );
         k.apply(&job.replace("restartPolicy:", &format!("{network}restartPolicy:")));
         k.wait("condition=complete", &format!("job/{name}"));
     }
     // The other node's route must not be removed.
-    assert!(!Command::new("ip").args(["route", "show", "proto", "112"]).output().unwrap().stdout.is_empty());
+    assert!(
+        !Command::new("ip")
+            .args(["route", "show", "proto", "112"])
+            .output()
+            .unwrap()
+            .stdout
+            .is_empty()
+    );
 }

@@ -93,10 +93,14 @@ fn agent(directory: &Path) {
     boot(directory, || {
         let (mut server, k, agent) = start_cases_on_agent(directory);
         agent.send_sigterm();
-        k.wait(r#"jsonpath={.status.conditions[?(@.type=="Ready")].message}=node is shutting down"#, "node/worker");
+        k.wait(
+            r#"jsonpath={.status.conditions[?(@.type=="Ready")].message}=node is shutting down"#,
+            "node/worker",
+        );
         k.apply(
-            "apiVersion: v1\nkind: Pod\nmetadata: {name: late}\nspec: {nodeName: worker, restartPolicy: Never, \
-             containers: [{name: main, image: busybox, imagePullPolicy: Never, command: ['true']}]}",
+            "apiVersion: v1\nkind: Pod\nmetadata: {name: late}\n\
+             spec: {nodeName: worker, restartPolicy: Never, containers: [{name: main, image: \
+             busybox, imagePullPolicy: Never, command: ['true']}]}",
         );
         agent.wait();
         // The results are reported before the host goes down.
@@ -168,10 +172,18 @@ struct Agent(Child);
 
 impl Agent {
     fn start(directory: &Path) -> Self {
-        let log = fs::OpenOptions::new().create(true).append(true).open(directory.join("agent.log")).unwrap();
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(directory.join("agent.log"))
+            .unwrap();
         let mut command = piecework("agent");
         command.args([&format!("--server=https://{ADDRESS}"), "--node-name=worker", GRACE]);
-        command.arg("--token-file").arg(directory.join("token")).arg("--data-dir").arg(directory.join("agent"));
+        command
+            .arg("--token-file")
+            .arg(directory.join("token"))
+            .arg("--data-dir")
+            .arg(directory.join("agent"));
         Agent(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap())
     }
 
@@ -188,13 +200,15 @@ impl Agent {
 fn start_cases_on_agent(directory: &Path) -> (Server, Kubectl, Agent) {
     import_busybox(&directory.join("agent"));
     let (server, k) = start_server(directory, &["--no-agent"]);
-    let token = piecework("token").args(["create", "--data-dir"]).arg(&server.data).output().unwrap();
+    let token =
+        piecework("token").args(["create", "--data-dir"]).arg(&server.data).output().unwrap();
     assert!(token.status.success(), "{}", text(&token));
     fs::write(directory.join("token"), token.stdout).unwrap();
     let agent = Agent::start(directory);
     // Claims are provisioned only on a server's own node.
     start_cases(&k, &CASES, |name, manifest| {
-        let volume = format!("hostPath: {{path: {:?}, type: DirectoryOrCreate}}", directory.join(name));
+        let volume =
+            format!("hostPath: {{path: {:?}, type: DirectoryOrCreate}}", directory.join(name));
         manifest.replace(&format!("persistentVolumeClaim: {{claimName: {name}}}"), &volume)
     });
     (server, k, agent)
@@ -214,7 +228,11 @@ fn boot_with_agent(directory: &Path, check: fn(&Kubectl)) {
 /// Applies the manifests, edited by `adapt`, and waits until their scripts are ready for SIGTERM.
 fn start_cases(k: &Kubectl, names: &[&str], adapt: impl Fn(&str, String) -> String) {
     for name in names {
-        k.apply(&adapt(name, fs::read_to_string(fixture::repository().join(format!("tests/cases/{name}.yaml"))).unwrap()));
+        k.apply(&adapt(
+            name,
+            fs::read_to_string(fixture::repository().join(format!("tests/cases/{name}.yaml")))
+                .unwrap(),
+        ));
     }
     for (name, container, ready) in [
         ("shutdown-success", "main", HANDLES_SIGTERM),
@@ -225,7 +243,16 @@ fn start_cases(k: &Kubectl, names: &[&str], adapt: impl Fn(&str, String) -> Stri
         if names.contains(&name) {
             let job = format!("job/{name}");
             k.wait("jsonpath={.status.ready}=1", &job);
-            k.ok(&["exec", &job, "-c", container, "--", "sh", "-c", &format!("until {ready}; do usleep 20000; done")]);
+            k.ok(&[
+                "exec",
+                &job,
+                "-c",
+                container,
+                "--",
+                "sh",
+                "-c",
+                &format!("until {ready}; do usleep 20000; done"),
+            ]);
         }
     }
 }
@@ -235,7 +262,10 @@ fn check_cases(k: &Kubectl) {
     check_init_rerun(k);
     check_success(k);
     k.wait("condition=complete", "job/machine-shutdown");
-    assert_eq!(k.jsonpath(&["job", "machine-shutdown"], "{.status.succeeded}/{.status.failed}"), "1/");
+    assert_eq!(
+        k.jsonpath(&["job", "machine-shutdown"], "{.status.succeeded}/{.status.failed}"),
+        "1/"
+    );
     check_disrupted_pod(k);
     let replacement = &pods(k, "machine-shutdown")[1];
     let trace = k.ok(&["logs", replacement["metadata"]["name"].as_str().unwrap(), "-c", "main"]);
@@ -244,7 +274,10 @@ fn check_cases(k: &Kubectl) {
 
 fn check_success(k: &Kubectl) {
     k.wait("condition=complete", "job/shutdown-success");
-    assert_eq!(k.jsonpath(&["job", "shutdown-success"], "{.status.succeeded}/{.status.failed}"), "1/");
+    assert_eq!(
+        k.jsonpath(&["job", "shutdown-success"], "{.status.succeeded}/{.status.failed}"),
+        "1/"
+    );
     assert_eq!(pods(k, "shutdown-success").len(), 1);
     assert_eq!(k.ok(&["logs", "job/shutdown-success"]), "first-time\n");
 }
@@ -252,13 +285,30 @@ fn check_success(k: &Kubectl) {
 fn check_disrupted_pod(k: &Kubectl) {
     let pod = &pods(k, "machine-shutdown")[0];
     let status = &pod["status"];
-    assert!(status["phase"] == "Failed" && status["reason"] == "Terminated" && terminated(pod)["exitCode"] == 75, "{status:#}");
-    let target = status["conditions"].as_array().unwrap().iter().find(|condition| condition["type"] == "DisruptionTarget");
-    assert!(target.is_some_and(|target| target["status"] == "True" && target["reason"] == "TerminationByKubelet"), "{status:#}");
+    assert!(
+        status["phase"] == "Failed"
+            && status["reason"] == "Terminated"
+            && terminated(pod)["exitCode"] == 75,
+        "{status:#}"
+    );
+    let target = status["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|condition| condition["type"] == "DisruptionTarget");
+    assert!(
+        target.is_some_and(
+            |target| target["status"] == "True" && target["reason"] == "TerminationByKubelet"
+        ),
+        "{status:#}"
+    );
 }
 
 fn check_init_rerun(k: &Kubectl) {
     k.wait("condition=complete", "job/init-after-reboot");
     assert_eq!(k.ok(&["logs", "job/init-after-reboot", "-c", "main"]), "prepared\n");
-    assert_eq!(k.jsonpath(&["pods", "-l", "job-name=init-after-reboot"], "{..restartCount}"), "1 1");
+    assert_eq!(
+        k.jsonpath(&["pods", "-l", "job-name=init-after-reboot"], "{..restartCount}"),
+        "1 1"
+    );
 }

@@ -36,7 +36,12 @@ impl RootlessEnv {
         fs::create_dir(path.join("tun")).unwrap();
         chown(path.join("home"), Some(USER), Some(USER)).unwrap();
         let env = Self { directory };
-        let imported = env.piecework(&["image", "import", "--data-dir"]).arg(env.data()).arg(env.layout()).output().unwrap();
+        let imported = env
+            .piecework(&["image", "import", "--data-dir"])
+            .arg(env.data())
+            .arg(env.layout())
+            .output()
+            .unwrap();
         assert!(imported.status.success(), "{}", text(&imported));
         env
     }
@@ -52,7 +57,8 @@ impl RootlessEnv {
     /// Copies the image layout to where the user can read it.
     fn layout(&self) -> std::path::PathBuf {
         let copy = self.path().join("layout");
-        let copied = Command::new("cp").arg("-r").arg(busybox_layout()).arg(&copy).status().unwrap();
+        let copied =
+            Command::new("cp").arg("-r").arg(busybox_layout()).arg(&copy).status().unwrap();
         let chmod = Command::new("chmod").args(["-R", "a+rX"]).arg(&copy).status().unwrap();
         assert!(copied.success() && chmod.success());
         copy
@@ -60,9 +66,15 @@ impl RootlessEnv {
 
     fn piecework(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation=private"]).arg(fixture::repository().join("tests/fixture/unprivileged-user"));
+        command
+            .args(["--mount", "--propagation=private"])
+            .arg(fixture::repository().join("tests/fixture/unprivileged-user"));
         command.arg(self.path()).arg(self.path().join("piecework")).args(arguments);
-        command.env("HOME", self.path().join("home")).env("PATH", "/usr/bin:/bin").env_remove("KUBECONFIG").stdin(Stdio::null());
+        command
+            .env("HOME", self.path().join("home"))
+            .env("PATH", "/usr/bin:/bin")
+            .env_remove("KUBECONFIG")
+            .stdin(Stdio::null());
         command
     }
 
@@ -77,7 +89,12 @@ impl RootlessEnv {
         let program = self.path().join("piecework");
         for entry in fs::read_dir("/proc").unwrap().flatten() {
             let running = fs::read_link(entry.path().join("exe")).unwrap_or_default();
-            assert_ne!(running, program, "left running: {:?}", fs::read_to_string(entry.path().join("cmdline")));
+            assert_ne!(
+                running,
+                program,
+                "left running: {:?}",
+                fs::read_to_string(entry.path().join("cmdline"))
+            );
         }
     }
 }
@@ -96,7 +113,8 @@ impl DelegatedCgroup {
 
     /// Returns the paths of the child cgroups. On a hybrid host, cgroup v2 is mounted at `unified`.
     fn children(&self) -> Vec<String> {
-        let root = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"].map(|root| Path::new(root).join(&self.name));
+        let root = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"]
+            .map(|root| Path::new(root).join(&self.name));
         let Some(root) = root.into_iter().find(|root| root.exists()) else { return Vec::new() };
         let children = fs::read_dir(root).unwrap().flatten().filter(|entry| entry.path().is_dir());
         children.map(|entry| entry.path().to_str().unwrap().to_owned()).collect()
@@ -122,14 +140,20 @@ impl ExternalServer {
     const ADDRESS: &str = "198.51.100.78";
 
     fn new() -> Self {
-        let added = Command::new("ip").args(["address", "add", &format!("{}/32", Self::ADDRESS), "dev", "lo"]).status().unwrap();
+        let added = Command::new("ip")
+            .args(["address", "add", &format!("{}/32", Self::ADDRESS), "dev", "lo"])
+            .status()
+            .unwrap();
         assert!(added.success());
         let listener = std::net::TcpListener::bind((Self::ADDRESS, 0)).unwrap();
         let address = listener.local_addr().unwrap();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 // Read to EOF, because closing with unread data resets the connection.
-                let request = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+                let request = BufReader::new(&stream)
+                    .lines()
+                    .map_while(Result::ok)
+                    .take_while(|line| !line.is_empty());
                 request.for_each(drop);
                 let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\noutside\n");
                 let _ = stream.shutdown(std::net::Shutdown::Write);
@@ -142,7 +166,9 @@ impl ExternalServer {
 
 impl Drop for ExternalServer {
     fn drop(&mut self) {
-        let _ = Command::new("ip").args(["address", "delete", &format!("{}/32", Self::ADDRESS), "dev", "lo"]).status();
+        let _ = Command::new("ip")
+            .args(["address", "delete", &format!("{}/32", Self::ADDRESS), "dev", "lo"])
+            .status();
     }
 }
 
@@ -153,21 +179,28 @@ fn rootless_server_runs_containers_across_a_restart() {
     let mut server = start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.apply(
-        "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}, spec: {terminationGracePeriodSeconds: 1, containers: [{name: c, image: busybox, \
-         command: [sh, -c, 'mkdir /w; echo served > /w/index.html; exec httpd -f -p 8080 -h /w'], readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}",
+        "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}, spec: \
+         {terminationGracePeriodSeconds: 1, containers: [{name: c, image: busybox, command: [sh, \
+         -c, 'mkdir /w; echo served > /w/index.html; exec httpd -f -p 8080 -h /w'], \
+         readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}",
     );
     kubectl.apply(
-        "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}",
+        "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, \
+         ports: [{port: 80, targetPort: 8080}]}}",
     );
     kubectl.ok(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]);
     let external = ExternalServer::new();
     // Covers runAsUser, fsGroup, DNS, Services, the API server and external traffic.
-    let script = "id -u; ls -ldn /v | cut -d ' ' -f 1; until wget -q -O - http://web; do :; done; test -s /var/run/secrets/kubernetes.io/serviceaccount/token && echo token; \
-                  wget -q -O - http://kubernetes:443 2>&1 | grep -c response; wget -q -O - http://OUTSIDE; until test -e /v/end; do :; done";
-    let spec = "securityContext: {runAsUser: 1000, fsGroup: 2000}, volumes: [{name: v, emptyDir: {}}]";
+    let script = "id -u; ls -ldn /v | cut -d ' ' -f 1; until wget -q -O - http://web; do :; done; \
+         test -s /var/run/secrets/kubernetes.io/serviceaccount/token && echo token; \
+         wget -q -O - http://kubernetes:443 2>&1 | grep -c response; wget -q -O - http://OUTSIDE; \
+         until test -e /v/end; do :; done";
+    let spec =
+        "securityContext: {runAsUser: 1000, fsGroup: 2000}, volumes: [{name: v, emptyDir: {}}]";
     let manifest = format!(
-        "{{apiVersion: batch/v1, kind: Job, metadata: {{name: user}}, spec: {{template: {{spec: {{restartPolicy: Never, {spec}, containers: [{{name: c, image: busybox, \
-         command: [sh, -c, {}], volumeMounts: [{{name: v, mountPath: /v}}]}}]}}}}}}}}",
+        "{{apiVersion: batch/v1, kind: Job, metadata: {{name: user}}, spec: {{template: {{spec: \
+         {{restartPolicy: Never, {spec}, containers: [{{name: c, image: busybox, command: [sh, \
+         -c, {}], volumeMounts: [{{name: v, mountPath: /v}}]}}]}}}}}}}}",
         serde_json::to_string(&script.replace("OUTSIDE", &external.address.to_string())).unwrap()
     );
     kubectl.apply(&manifest);
@@ -192,12 +225,17 @@ fn only_uid_0_is_available_without_subordinate_ids() {
     let output = env.run(&job("hello", "", "Never", "id -u; wc -l < /proc/self/uid_map"));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "0\n1\n", "{}", text(&output));
-    let rejected = env.run(
-        &job("other", "  backoffLimit: 0\n", "Never", "id")
-            .replace("      containers:", "      securityContext: {runAsUser: 7}\n      containers:"),
-    );
+    let rejected =
+        env.run(&job("other", "  backoffLimit: 0\n", "Never", "id").replace(
+            "      containers:",
+            "      securityContext: {runAsUser: 7}\n      containers:",
+        ));
     assert_eq!(rejected.status.code(), Some(1), "{}", text(&rejected));
-    assert!(String::from_utf8_lossy(&rejected.stderr).contains("/etc/subuid"), "{}", text(&rejected));
+    assert!(
+        String::from_utf8_lossy(&rejected.stderr).contains("/etc/subuid"),
+        "{}",
+        text(&rejected)
+    );
     env.assert_no_leaks();
 }
 
@@ -206,11 +244,23 @@ fn uses_a_delegated_cgroup() {
     let env = RootlessEnv::new("nobody:200000:65536\n");
     let delegated = DelegatedCgroup::new(&env);
     // Killing a container's leftover processes requires a cgroup.
-    let manifest = job("hello", "", "Never", "sleep 100000 & ps -o comm | head -n 2 | tail -n 1; cat /proc/self/cgroup | tail -n 1");
-    let output = env.run(&manifest.replace("      containers:", "      shareProcessNamespace: true\n      containers:"));
+    let manifest = job(
+        "hello",
+        "",
+        "Never",
+        "sleep 100000 & ps -o comm | head -n 2 | tail -n 1; cat /proc/self/cgroup | tail -n 1",
+    );
+    let output = env.run(
+        &manifest
+            .replace("      containers:", "      shareProcessNamespace: true\n      containers:"),
+    );
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "pause\n0::/\n", "{}", text(&output));
-    let leftovers: Vec<_> = delegated.children().into_iter().filter(|child| !child.ends_with("/piecework-server")).collect();
+    let leftovers: Vec<_> = delegated
+        .children()
+        .into_iter()
+        .filter(|child| !child.ends_with("/piecework-server"))
+        .collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
     env.assert_no_leaks();
 }
@@ -222,10 +272,18 @@ fn rootless_containers_pass_the_container_cases() {
     let layout = env.path().join("with-volume");
     let built = Command::new(cases.join("with-volume-image")).arg(&layout).output().unwrap();
     assert!(built.status.success(), "{}", text(&built));
-    let imported = env.piecework(&["image", "import", "--data-dir"]).arg(env.data()).arg(layout).output().unwrap();
+    let imported = env
+        .piecework(&["image", "import", "--data-dir"])
+        .arg(env.data())
+        .arg(layout)
+        .output()
+        .unwrap();
     assert!(imported.status.success(), "{}", text(&imported));
     let i386 = cfg!(target_arch = "x86_64").then_some("i386-calls");
-    for name in ["sidecar-resolver", "image-volume", "image-volume-content", "open-files"].into_iter().chain(i386) {
+    for name in ["sidecar-resolver", "image-volume", "image-volume-content", "open-files"]
+        .into_iter()
+        .chain(i386)
+    {
         let output = env.run(&fs::read_to_string(cases.join(format!("{name}.yaml"))).unwrap());
         assert!(output.status.success(), "{name}: {}", text(&output));
     }

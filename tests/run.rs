@@ -10,7 +10,7 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use fixture::{PIECEWORK, import_busybox, job, with_host_path, text};
+use fixture::{PIECEWORK, import_busybox, job, text, with_host_path};
 use nix::{sys::signal::Signal, unistd::Pid};
 use piecework_harness::{host_test, main};
 
@@ -29,7 +29,12 @@ impl RunEnv {
         let file = self.directory.path().join("job.yaml");
         fs::write(&file, manifest).unwrap();
         let mut command = Command::new(PIECEWORK);
-        command.arg("run").arg(file).arg("--data-dir").arg(self.directory.path()).stdin(Stdio::null());
+        command
+            .arg("run")
+            .arg(file)
+            .arg("--data-dir")
+            .arg(self.directory.path())
+            .stdin(Stdio::null());
         command.env_remove("KUBECONFIG");
         command
     }
@@ -38,7 +43,11 @@ impl RunEnv {
     fn command_with_hangup(&self, disposition: &str, manifest: &str) -> Command {
         let run = self.command(manifest);
         let mut command = Command::new("env");
-        command.arg(format!("--{disposition}-signal=HUP")).arg(run.get_program()).args(run.get_args()).stdin(Stdio::null());
+        command
+            .arg(format!("--{disposition}-signal=HUP"))
+            .arg(run.get_program())
+            .args(run.get_args())
+            .stdin(Stdio::null());
         command.env_remove("KUBECONFIG");
         command
     }
@@ -75,16 +84,25 @@ fn a_job_that_completes_exits_0_with_its_log() {
 
 #[host_test(Root)]
 fn a_job_that_fails_exits_1_with_the_reason_and_the_last_lines() {
-    let output = RunEnv::new().run(&job("bad", "  backoffLimit: 0\n", "Never", "echo before; echo the last words >&2; exit 9"));
+    let output = RunEnv::new().run(&job(
+        "bad",
+        "  backoffLimit: 0\n",
+        "Never",
+        "echo before; echo the last words >&2; exit 9",
+    ));
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(stderr.contains("BackoffLimitExceeded") && stderr.contains("the last words"), "{stderr}");
+    assert!(
+        stderr.contains("BackoffLimitExceeded") && stderr.contains("the last words"),
+        "{stderr}"
+    );
 }
 
 #[host_test(Root)]
 fn prints_each_container_attempt_once() {
     let script = "if [ -e /v/ran ]; then echo second; else echo first; touch /v/ran; exit 1; fi";
-    let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      volumes: [{name: v, emptyDir: {}}]\n";
+    let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      \
+         volumes: [{name: v, emptyDir: {}}]\n";
     let output = RunEnv::new().run(&(job("again", "", "OnFailure", script) + volume));
     let mut lines: Vec<&str> = std::str::from_utf8(&output.stdout).unwrap().lines().collect();
     lines.sort_unstable();
@@ -93,10 +111,15 @@ fn prints_each_container_attempt_once() {
 
 #[host_test(Root)]
 fn reports_volume_setup_failure() {
-    let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      volumes: [{name: v, secret: {secretName: absent}}]\n";
-    let output = RunEnv::new().run(&(job("held", "  activeDeadlineSeconds: 5\n", "Never", "true") + volume));
+    let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      \
+         volumes: [{name: v, secret: {secretName: absent}}]\n";
+    let output =
+        RunEnv::new().run(&(job("held", "  activeDeadlineSeconds: 5\n", "Never", "true") + volume));
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(stderr.lines().any(|line| line.contains("cannot start yet") && line.contains("absent")), "{stderr}");
+    assert!(
+        stderr.lines().any(|line| line.contains("cannot start yet") && line.contains("absent")),
+        "{stderr}"
+    );
 }
 
 #[host_test(Root)]
@@ -105,7 +128,11 @@ fn invalid_manifest_exits_2_and_names_the_field() {
     for (from, to, field) in [
         ("restartPolicy: Never", "restartPolicy: Always", "spec.template.spec.restartPolicy"),
         ("name: x", "name: x\n  nonsense: 1", "nonsense"),
-        ("image: busybox", "image: busybox\n        livenessProbe: {exec: {command: [a]}, tcpSocket: {port: 1}}", "livenessProbe"),
+        (
+            "image: busybox",
+            "image: busybox\n        livenessProbe: {exec: {command: [a]}, tcpSocket: {port: 1}}",
+            "livenessProbe",
+        ),
     ] {
         let output = env.run(&job("x", "", "Never", "true").replace(from, to));
         assert_eq!(output.status.code(), Some(2), "{field}: {}", text(&output));
@@ -128,10 +155,17 @@ fn a_closed_terminal_deletes_the_job_and_exits_130() {
 fn check_interrupt(signal: Signal) {
     let env = RunEnv::new();
     let marks = tempfile::tempdir().unwrap();
-    let script = "trap 'echo stopped > /marks/stopped; exit 0' TERM; echo started; while :; do sleep 1; done";
-    let manifest = job("long", "", "Never", script).replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 20");
+    let script = "trap 'echo stopped > /marks/stopped; exit 0' TERM; echo started; while :; \
+         do sleep 1; done";
+    let manifest = job("long", "", "Never", script)
+        .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 20");
     let manifest = with_host_path(marks.path(), "/marks", &manifest);
-    let mut child = env.command_with_hangup("default", &manifest).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = env
+        .command_with_hangup("default", &manifest)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
     let mut line = String::new();
     stdout.read_line(&mut line).unwrap();
@@ -141,7 +175,10 @@ fn check_interrupt(signal: Signal) {
     let mut stderr = String::new();
     child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
     assert_eq!(status.code(), Some(130), "{stderr}");
-    assert!(Path::new(&marks.path().join("stopped")).exists(), "the container did not receive SIGTERM: {stderr}");
+    assert!(
+        Path::new(&marks.path().join("stopped")).exists(),
+        "the container did not receive SIGTERM: {stderr}"
+    );
     env.assert_no_leaks();
 }
 
@@ -152,13 +189,22 @@ fn start_with_unread_output(env: &RunEnv, bytes: u64, after: &str) -> Child {
     let [begin, printed] = ["begin", "printed"].map(|name| marks.path().join(name));
     assert!(Command::new("mkfifo").args([&begin, &printed]).status().unwrap().success());
     // Throttle the output, because a debug build on a busy host cannot keep up with /dev/zero.
-    let steps = format!("for step in $(seq {}); do head -c 1048576 /dev/zero; usleep 20000; done", bytes >> 20);
+    let steps = format!(
+        "for step in $(seq {}); do head -c 1048576 /dev/zero; usleep 20000; done",
+        bytes >> 20
+    );
     let manifest = with_host_path(
         marks.path(),
         "/marks",
-        &job("much", "", "Never", &format!("echo; cat /marks/begin; {steps}; echo > /marks/printed; {after}")),
+        &job(
+            "much",
+            "",
+            "Never",
+            &format!("echo; cat /marks/begin; {steps}; echo > /marks/printed; {after}"),
+        ),
     );
-    let mut child = env.command(&manifest).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut child =
+        env.command(&manifest).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     fs::write(begin, "").unwrap();
     fs::read(printed).unwrap();
@@ -187,7 +233,12 @@ fn can_be_interrupted_while_stdout_is_blocked() {
 fn ignored_sighup_does_not_interrupt() {
     let env = RunEnv::new();
     let manifest = job("steady", "", "Never", "echo started; sleep 1; echo done");
-    let mut child = env.command_with_hangup("ignore", &manifest).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut child = env
+        .command_with_hangup("ignore", &manifest)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
     let mut output = String::new();
     stdout.read_line(&mut output).unwrap();
@@ -212,5 +263,10 @@ fn next_run_cleans_up_after_a_killed_run() {
     child.kill().unwrap();
     child.wait().unwrap();
     let output = env.run(&job("next", "", "Never", "echo next"));
-    assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stdout)), (Some(0), "next\n"), "{}", text(&output));
+    assert_eq!(
+        (output.status.code(), &*String::from_utf8_lossy(&output.stdout)),
+        (Some(0), "next\n"),
+        "{}",
+        text(&output)
+    );
 }

@@ -22,16 +22,35 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("store", &["telemetry"]),
     ("apiserver", &["api", "fairness", "fs", "json", "store", "streaming", "telemetry"]),
     ("client", &["codec", "fairness", "json"]),
-    ("controllers", &["api", "client", "codec", "fairness", "fs", "json", "reconcile", "scheduler", "telemetry"]),
+    (
+        "controllers",
+        &[
+            "api",
+            "client",
+            "codec",
+            "fairness",
+            "fs",
+            "json",
+            "reconcile",
+            "scheduler",
+            "telemetry",
+        ],
+    ),
     ("images", &["fs", "telemetry"]),
     ("runtime", &["fs", "streaming"]),
-    ("node", &["api", "client", "codec", "fairness", "fs", "images", "json", "runtime", "streaming"]),
+    (
+        "node",
+        &["api", "client", "codec", "fairness", "fs", "images", "json", "runtime", "streaming"],
+    ),
     ("join", &["api", "client", "fs", "telemetry"]),
     ("cli", &["api", "client", "images", "json", "telemetry"]),
 ];
 /// Crates that must not depend on anything that performs I/O.
 const PURE_CRATES: &[&str] = &["api", "codec", "json", "reconcile", "scheduler"];
-const IO_CRATES: &[&str] = &["tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest", "tempfile", "libc"];
+const IO_CRATES: &[&str] = &[
+    "tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest",
+    "tempfile", "libc",
+];
 
 /// Pure modules inside crates that otherwise perform I/O.
 const PURE_DIRECTORIES: &[&str] = &["crates/node/src/pod", "crates/node/src/pressure"];
@@ -85,21 +104,27 @@ fn selects_are_biased() {
 
 #[test]
 fn tests_do_not_sleep() {
-    let is_test = |path: &Path| path.components().any(|part| part.as_os_str().to_string_lossy().contains("tests"));
+    let is_test = |path: &Path| {
+        path.components().any(|part| part.as_os_str().to_string_lossy().contains("tests"))
+    };
     // Unit tests may sleep on a paused clock, which takes no real time.
     let sleeps_inline = |text: &str| {
         let tests = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or_default().1;
-        let awaits_sleep = tests.lines().any(|line| line.contains("sleep(") && line.contains(".await"));
-        tests.contains("thread::sleep") || (awaits_sleep && !tests.contains("start_paused") && !tests.contains("time::pause()"))
+        let awaits_sleep =
+            tests.lines().any(|line| line.contains("sleep(") && line.contains(".await"));
+        tests.contains("thread::sleep")
+            || (awaits_sleep && !tests.contains("start_paused") && !tests.contains("time::pause()"))
     };
     let violations = sources()
         .iter()
         .filter(|(path, _)| path != Path::new("tests/tidy.rs"))
-        .filter(
-            |(path, text)| {
-                if is_test(path) { text.contains("thread::sleep") || text.contains("time::sleep(") } else { sleeps_inline(text) }
-            },
-        )
+        .filter(|(path, text)| {
+            if is_test(path) {
+                text.contains("thread::sleep") || text.contains("time::sleep(")
+            } else {
+                sleeps_inline(text)
+            }
+        })
         .map(|(path, _)| path.display().to_string())
         .collect();
     check("tests wait for events, not for time", violations);
@@ -124,8 +149,14 @@ fn dependencies(directory: &Path) -> BTreeSet<String> {
 
 #[test]
 fn pure_modules_do_no_io() {
-    let effects: Vec<String> = IO_CRATES.iter().chain(&["std::fs", "std::process"]).map(|name| format!("{name}::")).collect();
-    let pure_sources = sources().into_iter().filter(|(path, _)| PURE_DIRECTORIES.iter().any(|directory| path.starts_with(directory)));
+    let effects: Vec<String> = IO_CRATES
+        .iter()
+        .chain(&["std::fs", "std::process"])
+        .map(|name| format!("{name}::"))
+        .collect();
+    let pure_sources = sources()
+        .into_iter()
+        .filter(|(path, _)| PURE_DIRECTORIES.iter().any(|directory| path.starts_with(directory)));
     let mut file_count = 0;
     let mut violations = Vec::new();
     for (path, text) in pure_sources {
@@ -166,13 +197,30 @@ fn crates_depend_in_one_direction() {
 fn docs_reference_existing_files() {
     let mut violations = Vec::new();
     let mut references = 0;
-    for page in ["README.md", "ARCHITECTURE.md", "docs/compat.md", "docs/limits.md", "docs/operations.md", "docs/extending.md"] {
+    for page in [
+        "README.md",
+        "ARCHITECTURE.md",
+        "docs/compat.md",
+        "docs/limits.md",
+        "docs/operations.md",
+        "docs/extending.md",
+    ] {
         let text = fs::read_to_string(root().join(page)).unwrap();
         for word in text.split('`').skip(1).step_by(2) {
             let path = word.trim_end_matches('/');
-            if ["crates/", "src/", "docs/", "scripts/", "examples/", "tests/", "benches/", "xtask/", "deploy/"]
-                .iter()
-                .any(|start| word.starts_with(start))
+            if [
+                "crates/",
+                "src/",
+                "docs/",
+                "scripts/",
+                "examples/",
+                "tests/",
+                "benches/",
+                "xtask/",
+                "deploy/",
+            ]
+            .iter()
+            .any(|start| word.starts_with(start))
                 && !path.contains(['*', '{', ' ', '<'])
             {
                 references += 1;
@@ -188,16 +236,18 @@ fn docs_reference_existing_files() {
 
 #[test]
 fn compat_doc_lists_supported_and_rejected_fields() {
-    use piecework_api::supported::{SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS, JOB, POD};
+    use piecework_api::supported::{JOB, POD, SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS};
     let page = fs::read_to_string(root().join("docs/compat.md")).unwrap();
     let (jobs, pods) = page.split_once("## Fields of a Pod").unwrap();
     let mut violations = Vec::new();
-    for (text, rejected, honoured) in [(jobs, JOB, SUPPORTED_JOB_FIELDS), (pods, POD, SUPPORTED_POD_FIELDS)] {
+    for (text, rejected, honoured) in
+        [(jobs, JOB, SUPPORTED_JOB_FIELDS), (pods, POD, SUPPORTED_POD_FIELDS)]
+    {
         for row in rejected {
-            if !text
-                .lines()
-                .any(|line| line.starts_with(&format!("| `{}` |", row.pattern)) && line.ends_with(&format!("piecework {} |", row.message)))
-            {
+            if !text.lines().any(|line| {
+                line.starts_with(&format!("| `{}` |", row.pattern))
+                    && line.ends_with(&format!("piecework {} |", row.message))
+            }) {
                 violations.push(format!("no row for {}", row.pattern));
             }
         }
@@ -222,11 +272,16 @@ fn cited_sections_exist() {
     let mut cited = 0;
     for page in ["jobs", "api"] {
         let text = fs::read_to_string(root().join(format!("docs/spec/{page}.md"))).unwrap();
-        let headings = text.lines().filter(|line| line.starts_with('#')).filter_map(|line| line.split(' ').nth(1));
-        let sections: BTreeSet<&str> = headings.map(|number| number.trim_end_matches('.')).collect();
+        let headings = text
+            .lines()
+            .filter(|line| line.starts_with('#'))
+            .filter_map(|line| line.split(' ').nth(1));
+        let sections: BTreeSet<&str> =
+            headings.map(|number| number.trim_end_matches('.')).collect();
         for (path, code) in sources() {
             for rest in code.split(&format!("spec/{page}.md ")).skip(1) {
-                let number: String = rest.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
+                let number: String =
+                    rest.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
                 let number = number.trim_end_matches('.');
                 cited += usize::from(!number.is_empty());
                 if !number.is_empty() && !sections.contains(number) {
@@ -241,25 +296,44 @@ fn cited_sections_exist() {
 
 #[test]
 fn the_dashboard_shows_metrics_that_exist() {
-    let dashboard: serde_json::Value =
-        serde_json::from_str(&fs::read_to_string(root().join("deploy/grafana/piecework.json")).unwrap()).unwrap();
-    let code: String = sources().into_iter().filter(|(path, _)| path.starts_with("crates")).map(|(_, text)| text).collect();
+    let dashboard: serde_json::Value = serde_json::from_str(
+        &fs::read_to_string(root().join("deploy/grafana/piecework.json")).unwrap(),
+    )
+    .unwrap();
+    let code: String = sources()
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("crates"))
+        .map(|(_, text)| text)
+        .collect();
     let is_metric = |word: &str| {
-        ["job_controller_", "cronjob_controller_", "ttl_after_finished_", "apiserver_", "piecework_"]
-            .iter()
-            .any(|start| word.starts_with(start))
+        [
+            "job_controller_",
+            "cronjob_controller_",
+            "ttl_after_finished_",
+            "apiserver_",
+            "piecework_",
+        ]
+        .iter()
+        .any(|start| word.starts_with(start))
     };
     let mut metrics = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().unwrap() {
             let expression = target["expr"].as_str().unwrap();
             let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            metrics.extend(words.filter(|word| is_metric(word)).map(|word| word.trim_end_matches("_bucket").to_owned()));
+            metrics.extend(
+                words
+                    .filter(|word| is_metric(word))
+                    .map(|word| word.trim_end_matches("_bucket").to_owned()),
+            );
         }
     }
     assert!(metrics.len() > 10, "only {} metrics are shown", metrics.len());
     // Counters are registered without their `_total` suffix.
-    let violations = metrics.into_iter().filter(|name| !code.contains(&format!("\"{}\"", name.trim_end_matches("_total")))).collect();
+    let violations = metrics
+        .into_iter()
+        .filter(|name| !code.contains(&format!("\"{}\"", name.trim_end_matches("_total"))))
+        .collect();
     check("the dashboard shows metrics that exist", violations);
 }
 
@@ -285,14 +359,25 @@ fn systemd_units_have_no_start_limit() {
 /// Without the built-in harness, rustc discards `#[test]` functions and does not warn.
 #[test]
 fn no_test_is_dropped_by_a_custom_harness() {
-    let is_test_attribute = |line: &str| ["#[test]", "#[tokio::test"].iter().any(|attribute| line.trim_start().starts_with(attribute));
+    let is_test_attribute = |line: &str| {
+        ["#[test]", "#[tokio::test"]
+            .iter()
+            .any(|attribute| line.trim_start().starts_with(attribute))
+    };
     let mut violations = Vec::new();
     for (path, text) in sources() {
         let Some((package, rest)) = path.to_str().unwrap().split_once("tests/") else { continue };
-        let Ok(manifest) = fs::read_to_string(root().join(package).join("Cargo.toml")) else { continue };
+        let Ok(manifest) = fs::read_to_string(root().join(package).join("Cargo.toml")) else {
+            continue;
+        };
         let target = rest.split(['/', '.']).next().unwrap();
-        let has_custom_harness = manifest.contains(&format!("name = \"{target}\"\nharness = false"));
-        let dropped = if has_custom_harness { text.lines().any(is_test_attribute) } else { text.contains("\n#[host_test") };
+        let has_custom_harness =
+            manifest.contains(&format!("name = \"{target}\"\nharness = false"));
+        let dropped = if has_custom_harness {
+            text.lines().any(is_test_attribute)
+        } else {
+            text.contains("\n#[host_test")
+        };
         if dropped {
             violations.push(path.display().to_string());
         }

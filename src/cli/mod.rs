@@ -130,10 +130,19 @@ pub fn ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> Vec<St
     let Some(("server", server)) = matches.subcommand() else { return Vec::new() };
     let is_explicit = |id: &str| server.value_source(id) == Some(ValueSource::CommandLine);
     let node = NodeOptions::augment_args(clap::Command::new("node"));
-    let agent_flags = node.get_arguments().map(|flag| flag.get_id().as_str()).chain(["agent_port"]).map(|flag| (flag, "no_agent"));
-    let controller_flags = ["job_backoff_cap", "node_monitor_grace_period", "node_monitor_period"].map(|flag| (flag, "no_controllers"));
-    let ignored = agent_flags.chain(controller_flags).filter(|(flag, switch)| is_explicit(switch) && is_explicit(flag));
-    ignored.map(|(flag, switch)| format!("--{flag} has no effect with --{switch}").replace('_', "-")).collect()
+    let agent_flags = node
+        .get_arguments()
+        .map(|flag| flag.get_id().as_str())
+        .chain(["agent_port"])
+        .map(|flag| (flag, "no_agent"));
+    let controller_flags = ["job_backoff_cap", "node_monitor_grace_period", "node_monitor_period"]
+        .map(|flag| (flag, "no_controllers"));
+    let ignored = agent_flags
+        .chain(controller_flags)
+        .filter(|(flag, switch)| is_explicit(switch) && is_explicit(flag));
+    ignored
+        .map(|(flag, switch)| format!("--{flag} has no effect with --{switch}").replace('_', "-"))
+        .collect()
 }
 
 #[derive(Debug, Clone, Args)]
@@ -189,10 +198,15 @@ pub struct AgentOptions {
 
 /// Parses `key=value:Effect` or `key:Effect`, as `kubectl taint` does.
 fn parse_taint(text: &str) -> Result<Taint, String> {
-    let error = || format!("invalid taint {text:?}; expected KEY[=VALUE]:EFFECT, such as gpu=true:NoSchedule");
+    let error = || {
+        format!("invalid taint {text:?}; expected KEY[=VALUE]:EFFECT, such as gpu=true:NoSchedule")
+    };
     let (key_value, effect) = text.rsplit_once(':').ok_or_else(error)?;
-    let (key, value) = key_value.split_once('=').map_or((key_value, None), |(key, value)| (key, Some(value.to_owned())));
-    let is_valid = names::qualified_name(key).is_empty() && names::label_value(value.as_deref().unwrap_or_default()).is_empty();
+    let (key, value) = key_value
+        .split_once('=')
+        .map_or((key_value, None), |(key, value)| (key, Some(value.to_owned())));
+    let is_valid = names::qualified_name(key).is_empty()
+        && names::label_value(value.as_deref().unwrap_or_default()).is_empty();
     if !is_valid || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
         return Err(error());
     }
@@ -202,7 +216,9 @@ fn parse_taint(text: &str) -> Result<Taint, String> {
 fn parse_hash(text: &str) -> Result<String, String> {
     const DIGITS: usize = 64;
     match text.strip_prefix("sha256:") {
-        Some(hex) if hex.len() == DIGITS && hex.bytes().all(|byte| byte.is_ascii_hexdigit()) => Ok(text.to_ascii_lowercase()),
+        Some(hex) if hex.len() == DIGITS && hex.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+            Ok(text.to_ascii_lowercase())
+        }
         _ => Err("expected sha256: and 64 hexadecimal digits".into()),
     }
 }
@@ -342,7 +358,10 @@ fn parse_certificate_name(text: &str) -> Result<String, String> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(text.to_owned());
     }
-    names::dns_subdomain(text.strip_prefix("*.").unwrap_or(text)).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
+    names::dns_subdomain(text.strip_prefix("*.").unwrap_or(text))
+        .into_iter()
+        .next()
+        .map_or_else(|| Ok(text.to_owned()), Err)
 }
 
 /// Parses a node name, which must also be a valid value for the `kubernetes.io/hostname` label.
@@ -364,7 +383,9 @@ mod tests {
 
     #[test]
     fn defaults_match_library_defaults() {
-        let Command::Server(server) = Arguments::parse_from(["piecework", "server"]).command else { unreachable!() };
+        let Command::Server(server) = Arguments::parse_from(["piecework", "server"]).command else {
+            unreachable!()
+        };
         let controllers = piecework_controllers::Options::default();
         assert_eq!(server.jobs.job_backoff_cap, controllers.job_backoff_cap);
         assert_eq!(server.node_monitor_grace_period, controllers.node_monitor_grace_period);
@@ -373,12 +394,19 @@ mod tests {
         assert_eq!(server.node.housekeeping().unwrap(), housekeeping);
         let agent = Arguments::parse_from(["piecework", "agent", "--server", "https://a"]).command;
         let Command::Agent(agent) = agent else { unreachable!() };
-        assert_eq!(agent.node_lease_duration.as_secs(), piecework_node::limits::LEASE_SECONDS as u64);
+        assert_eq!(
+            agent.node_lease_duration.as_secs(),
+            piecework_node::limits::LEASE_SECONDS as u64
+        );
     }
 
     #[test]
     fn warns_about_flags_of_disabled_components() {
-        let warnings = |flags: &str| ignored_flag_warnings(["piecework", "server"].into_iter().chain(flags.split(' ')).map(OsString::from));
+        let warnings = |flags: &str| {
+            ignored_flag_warnings(
+                ["piecework", "server"].into_iter().chain(flags.split(' ')).map(OsString::from),
+            )
+        };
         for (switch, flag, value) in [
             ("--no-agent", "--allow-host-image", ""),
             ("--no-agent", "--runtime", "=embedded"),
@@ -386,9 +414,16 @@ mod tests {
             ("--no-controllers", "--job-backoff-cap", "=1s"),
             ("--no-controllers", "--node-monitor-period", "=1s"),
         ] {
-            assert_eq!(warnings(&format!("{switch} {flag}{value}")), [format!("{flag} has no effect with {switch}")]);
+            assert_eq!(
+                warnings(&format!("{switch} {flag}{value}")),
+                [format!("{flag} has no effect with {switch}")]
+            );
         }
-        for flags in ["--no-agent --no-controllers --node-name=a", "--no-agent --job-backoff-cap=1s", "--no-controllers --agent-port=1"] {
+        for flags in [
+            "--no-agent --no-controllers --node-name=a",
+            "--no-agent --job-backoff-cap=1s",
+            "--no-controllers --agent-port=1",
+        ] {
             assert!(warnings(flags).is_empty(), "{flags}");
         }
     }
@@ -396,18 +431,34 @@ mod tests {
     #[test]
     fn parses_taints() {
         let taint = parse_taint("gpu=true:NoSchedule").unwrap();
-        assert_eq!((taint.key.as_str(), taint.value.as_deref(), taint.effect.as_str()), ("gpu", Some("true"), "NoSchedule"));
+        assert_eq!(
+            (taint.key.as_str(), taint.value.as_deref(), taint.effect.as_str()),
+            ("gpu", Some("true"), "NoSchedule")
+        );
         assert_eq!(parse_taint("gpu:NoExecute").unwrap().value, None);
-        for text in ["", "gpu", "gpu=true", ":NoSchedule", "gpu:Never", "a b:NoSchedule", "gpu=a b:NoSchedule"] {
+        for text in [
+            "",
+            "gpu",
+            "gpu=true",
+            ":NoSchedule",
+            "gpu:Never",
+            "a b:NoSchedule",
+            "gpu=a b:NoSchedule",
+        ] {
             assert!(parse_taint(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn validates_node_labels() {
-        for (text, is_valid) in
-            [("disk=ssd", true), ("a.example/b=", true), ("disk", false), ("=ssd", false), ("a b=c", false), ("a=b c", false)]
-        {
+        for (text, is_valid) in [
+            ("disk=ssd", true),
+            ("a.example/b=", true),
+            ("disk", false),
+            ("=ssd", false),
+            ("a b=c", false),
+            ("a=b c", false),
+        ] {
             assert_eq!(parse_label(text).is_ok(), is_valid, "{text:?}");
         }
         assert!(parse_label("node-role.kubernetes.io/control-plane=").is_err());
@@ -415,9 +466,15 @@ mod tests {
 
     #[test]
     fn validates_certificate_names() {
-        for (text, is_valid) in
-            [("10.0.0.1", true), ("::1", true), ("a.example", true), ("*.example", true), ("a b", false), ("", false), ("*", false)]
-        {
+        for (text, is_valid) in [
+            ("10.0.0.1", true),
+            ("::1", true),
+            ("a.example", true),
+            ("*.example", true),
+            ("a b", false),
+            ("", false),
+            ("*", false),
+        ] {
             assert_eq!(parse_certificate_name(text).is_ok(), is_valid, "{text:?}");
         }
     }

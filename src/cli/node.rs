@@ -4,10 +4,9 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::Args;
+use piecework_cli::options::duration;
 use piecework_node::{Eviction, Housekeeping, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
-
-use piecework_cli::options::duration;
 
 use super::registry::RegistryOptions;
 
@@ -25,10 +24,24 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub registries: RegistryOptions,
     /// Start removing unused pulled images when disk usage reaches this percentage.
-    #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u64).range(0..=100))]
+    #[
+        arg(
+            long,
+            value_name = "PERCENT",
+            default_value_t = 85,
+            value_parser = clap::value_parser!(u64).range(0..=100)
+        )
+    ]
     pub image_gc_high_threshold: u64,
     /// Stop removing images when disk usage falls to this percentage.
-    #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = clap::value_parser!(u64).range(0..=100))]
+    #[
+        arg(
+            long,
+            value_name = "PERCENT",
+            default_value_t = 80,
+            value_parser = clap::value_parser!(u64).range(0..=100)
+        )
+    ]
     pub image_gc_low_threshold: u64,
     /// Container runtime: `embedded`, or a CRI runtime such as
     /// cri=unix:///run/containerd/containerd.sock, which manages its own images and networking.
@@ -59,7 +72,14 @@ pub struct NodeOptions {
     /// comma-separated list of SIGNAL<QUANTITY or SIGNAL<PERCENT%; an empty list disables eviction.
     /// Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available,
     /// imagefs.inodesFree, pid.available.
-    #[arg(long, value_name = "THRESHOLDS", default_value = threshold::DEFAULT, value_parser = parse_thresholds)]
+    #[
+        arg(
+            long,
+            value_name = "THRESHOLDS",
+            default_value = threshold::DEFAULT,
+            value_parser = parse_thresholds
+        )
+    ]
     pub eviction_hard: threshold::Thresholds,
     /// How long a node keeps reporting pressure, and rejecting new Pods, after the pressure has
     /// ended.
@@ -80,12 +100,18 @@ impl NodeOptions {
     pub fn housekeeping(&self) -> anyhow::Result<Housekeeping> {
         let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
         if low > high {
-            bail!("--image-gc-low-threshold ({low}) must not be above --image-gc-high-threshold ({high})");
+            bail!(
+                "--image-gc-low-threshold ({low}) must not be above --image-gc-high-threshold \
+                 ({high})"
+            );
         }
         Ok(Housekeeping {
             image_high_percent: high,
             image_low_percent: low,
-            eviction: Eviction { thresholds: self.eviction_hard.clone(), transition: self.eviction_pressure_transition_period },
+            eviction: Eviction {
+                thresholds: self.eviction_hard.clone(),
+                transition: self.eviction_pressure_transition_period,
+            },
             ..Housekeeping::default()
         })
     }
@@ -98,7 +124,11 @@ impl NodeOptions {
 }
 
 fn parse_runtime(text: &str) -> Result<RuntimeChoice, String> {
-    let socket = || text.strip_prefix("cri=").and_then(piecework_runtime::cri::parse_socket_address).map(RuntimeChoice::Cri);
+    let socket = || {
+        text.strip_prefix("cri=")
+            .and_then(piecework_runtime::cri::parse_socket_address)
+            .map(RuntimeChoice::Cri)
+    };
     match text {
         "embedded" => Ok(RuntimeChoice::Embedded),
         _ => socket().ok_or_else(|| "expected embedded, or cri=unix:///PATH/OF/SOCKET".into()),
@@ -116,7 +146,10 @@ mod tests {
     #[test]
     fn parses_runtime_flag() {
         assert_eq!(parse_runtime("embedded"), Ok(RuntimeChoice::Embedded));
-        assert_eq!(parse_runtime("cri=unix:///run/c.sock"), Ok(RuntimeChoice::Cri("/run/c.sock".into())));
+        assert_eq!(
+            parse_runtime("cri=unix:///run/c.sock"),
+            Ok(RuntimeChoice::Cri("/run/c.sock".into()))
+        );
         assert_eq!(parse_runtime("cri=/run/c.sock"), Ok(RuntimeChoice::Cri("/run/c.sock".into())));
         for text in ["", "containerd", "cri=", "cri=c.sock", "cri=unix://c.sock"] {
             assert!(parse_runtime(text).is_err(), "{text}");

@@ -14,7 +14,14 @@ pub struct StoreOptions {
     pub store: StoreChoice,
     /// Reject new objects when the total size of stored objects reaches this limit, such as 512Mi
     /// or 4Gi. All objects are kept in memory.
-    #[arg(long, value_name = "SIZE", default_value_t = STORE_LIMIT_BYTES, value_parser = parse_limit)]
+    #[
+        arg(
+            long,
+            value_name = "SIZE",
+            default_value_t = STORE_LIMIT_BYTES,
+            value_parser = parse_limit
+        )
+    ]
     pub store_limit: usize,
     /// Reject new objects when the server's memory usage reaches this limit [default: half of the
     /// host's memory or cgroup limit].
@@ -108,7 +115,9 @@ impl std::fmt::Display for StoreLocation {
 fn parse_location(text: &str) -> Result<StoreLocation, String> {
     match text.strip_prefix("embedded:") {
         Some(directory) if !directory.is_empty() => Ok(StoreLocation::Embedded(directory.into())),
-        _ => parse_etcd_endpoints(text).map(StoreLocation::Etcd).map_err(|_| "expected embedded:DIR or etcd=URL[,URL...]".into()),
+        _ => parse_etcd_endpoints(text)
+            .map(StoreLocation::Etcd)
+            .map_err(|_| "expected embedded:DIR or etcd=URL[,URL...]".into()),
     }
 }
 
@@ -128,16 +137,24 @@ fn parse_store(text: &str) -> Result<StoreChoice, String> {
 }
 
 fn parse_limit(text: &str) -> Result<usize, String> {
-    let bytes = Quantity::parse(text).ok().and_then(|quantity| usize::try_from(quantity.value()).ok());
-    bytes.filter(|bytes| *bytes >= 1 << 20).ok_or_else(|| "expected a size of 1Mi or more, such as 512Mi or 4Gi".into())
+    let bytes =
+        Quantity::parse(text).ok().and_then(|quantity| usize::try_from(quantity.value()).ok());
+    bytes
+        .filter(|bytes| *bytes >= 1 << 20)
+        .ok_or_else(|| "expected a size of 1Mi or more, such as 512Mi or 4Gi".into())
 }
 
 /// Parses `etcd=URL[,URL...]`.
 fn parse_etcd_endpoints(text: &str) -> Result<Vec<String>, String> {
-    let Some(list) = text.strip_prefix("etcd=") else { return Err("expected embedded or etcd=URL[,URL...]".into()) };
-    let endpoints: Vec<String> = list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect();
+    let Some(list) = text.strip_prefix("etcd=") else {
+        return Err("expected embedded or etcd=URL[,URL...]".into());
+    };
+    let endpoints: Vec<String> =
+        list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect();
     match endpoints.iter().find(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
-        Some(url) => Err(format!("invalid endpoint {url:?}; expected a URL such as https://10.0.0.1:2379")),
+        Some(url) => {
+            Err(format!("invalid endpoint {url:?}; expected a URL such as https://10.0.0.1:2379"))
+        }
         None => Ok(endpoints),
     }
 }
@@ -148,7 +165,10 @@ mod tests {
 
     #[test]
     fn parses_size_limits() {
-        assert_eq!(["1Mi", "4Gi", "2000000"].map(parse_limit), [Ok(1 << 20), Ok(4 << 30), Ok(2_000_000)]);
+        assert_eq!(
+            ["1Mi", "4Gi", "2000000"].map(parse_limit),
+            [Ok(1 << 20), Ok(4 << 30), Ok(2_000_000)]
+        );
         for text in ["", "0", "-1Gi", "512m", "512", "1GiB"] {
             assert!(parse_limit(text).is_err(), "{text}");
         }

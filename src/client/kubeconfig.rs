@@ -26,10 +26,14 @@ pub fn external_url(server: &str) -> String {
 ///
 /// Fails if the file is unreadable or invalid.
 pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
-    let kubeconfig = Kubeconfig::read_from(path).with_context(|| format!("read kubeconfig {}", path.display()))?;
+    let kubeconfig = Kubeconfig::read_from(path)
+        .with_context(|| format!("read kubeconfig {}", path.display()))?;
     let explicit_proxy = has_proxy_url(&kubeconfig);
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await;
-    Ok(strip_env_proxy(config.with_context(|| format!("kubeconfig {}", path.display()))?, explicit_proxy))
+    Ok(strip_env_proxy(
+        config.with_context(|| format!("kubeconfig {}", path.display()))?,
+        explicit_proxy,
+    ))
 }
 
 /// Loads the configuration from `$KUBECONFIG`, `~/.kube/config` or the in-cluster environment.
@@ -47,12 +51,19 @@ pub async fn infer_config() -> anyhow::Result<kube::Config> {
             Ok(config) => Ok(strip_env_proxy(config, explicit_proxy)),
             // The outer message starts with the in-cluster failure. The source describes the
             // kubeconfig, which is more useful.
-            Err(error) => Err(anyhow::Error::msg(error.source().map_or_else(|| error.to_string(), ToString::to_string))),
+            Err(error) => Err(anyhow::Error::msg(
+                error.source().map_or_else(|| error.to_string(), ToString::to_string),
+            )),
         };
     }
-    let merged = files.iter().try_fold(Kubeconfig::default(), |merged, file| merged.merge(Kubeconfig::read_from(file)?))?;
+    let merged = files.iter().try_fold(Kubeconfig::default(), |merged, file| {
+        merged.merge(Kubeconfig::read_from(file)?)
+    })?;
     let explicit_proxy = has_proxy_url(&merged);
-    Ok(strip_env_proxy(kube::Config::from_custom_kubeconfig(merged, &Default::default()).await?, explicit_proxy))
+    Ok(strip_env_proxy(
+        kube::Config::from_custom_kubeconfig(merged, &Default::default()).await?,
+        explicit_proxy,
+    ))
 }
 
 /// Ignores `$HTTPS_PROXY`, which `kube` would apply even to 127.0.0.1 and then reject as
@@ -67,9 +78,16 @@ fn strip_env_proxy(mut config: kube::Config, has_proxy_url: bool) -> kube::Confi
 
 /// Returns whether the current context's cluster sets `proxy-url`.
 fn has_proxy_url(kubeconfig: &Kubeconfig) -> bool {
-    let context = kubeconfig.contexts.iter().find(|context| Some(&context.name) == kubeconfig.current_context.as_ref());
+    let context = kubeconfig
+        .contexts
+        .iter()
+        .find(|context| Some(&context.name) == kubeconfig.current_context.as_ref());
     let cluster = context.and_then(|context| Some(&context.context.as_ref()?.cluster));
-    let cluster = kubeconfig.clusters.iter().find(|entry| Some(&entry.name) == cluster).and_then(|entry| entry.cluster.as_ref());
+    let cluster = kubeconfig
+        .clusters
+        .iter()
+        .find(|entry| Some(&entry.name) == cluster)
+        .and_then(|entry| entry.cluster.as_ref());
     cluster.is_some_and(|cluster| cluster.proxy_url.is_some())
 }
 
@@ -91,7 +109,10 @@ mod tests {
         assert_eq!(external_url("https://10.0.0.1:6443"), "https://10.0.0.1:6443");
         for server in ["https://0.0.0.0:6443", "https://[::]:6443"] {
             let url = external_url(server);
-            let address = url.strip_prefix("https://").and_then(|rest| rest.strip_suffix(":6443")).map(str::parse::<Ipv4Addr>);
+            let address = url
+                .strip_prefix("https://")
+                .and_then(|rest| rest.strip_suffix(":6443"))
+                .map(str::parse::<Ipv4Addr>);
             assert!(matches!(address, Some(Ok(address)) if !address.is_unspecified()), "{url}");
         }
     }

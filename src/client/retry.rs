@@ -22,7 +22,10 @@ const MAX_QUEUED_REQUESTS: usize = 1024;
 pub fn build_client(mut config: kube::Config, policy: RetryPolicy) -> kube::Result<kube::Client> {
     config.default_retry = false;
     let retries = RetryLayer::new(SafeRetryPolicy(policy));
-    Ok(ClientBuilder::try_from(config)?.with_layer(&BufferLayer::new(MAX_QUEUED_REQUESTS)).with_layer(&retries).build())
+    Ok(ClientBuilder::try_from(config)?
+        .with_layer(&BufferLayer::new(MAX_QUEUED_REQUESTS))
+        .with_layer(&retries)
+        .build())
 }
 
 #[derive(Clone)]
@@ -31,10 +34,20 @@ struct SafeRetryPolicy(RetryPolicy);
 impl<B> Policy<Request<Body>, Response<B>, BoxError> for SafeRetryPolicy {
     type Future = tokio::time::Sleep;
 
-    fn retry(&mut self, request: &mut Request<Body>, result: &mut Result<Response<B>, BoxError>) -> Option<Self::Future> {
+    fn retry(
+        &mut self,
+        request: &mut Request<Body>,
+        result: &mut Result<Response<B>, BoxError>,
+    ) -> Option<Self::Future> {
         // Only 429 guarantees that the request had no effect.
-        let was_throttled = result.as_ref().is_ok_and(|response| response.status() == StatusCode::TOO_MANY_REQUESTS);
-        if request.method() == Method::POST && !was_throttled { None } else { self.0.retry(request, result) }
+        let was_throttled = result
+            .as_ref()
+            .is_ok_and(|response| response.status() == StatusCode::TOO_MANY_REQUESTS);
+        if request.method() == Method::POST && !was_throttled {
+            None
+        } else {
+            self.0.retry(request, result)
+        }
     }
 
     fn clone_request(&mut self, request: &Request<Body>) -> Option<Request<Body>> {
@@ -49,12 +62,24 @@ mod tests {
 
     #[tokio::test]
     async fn retries_post_only_after_429() {
-        let rows =
-            [("POST", 429, true), ("POST", 503, false), ("POST", 504, false), ("GET", 504, true), ("PUT", 503, true), ("GET", 500, false)];
+        let rows = [
+            ("POST", 429, true),
+            ("POST", 503, false),
+            ("POST", 504, false),
+            ("GET", 504, true),
+            ("PUT", 503, true),
+            ("GET", 500, false),
+        ];
         for (method, code, should_retry) in rows {
             let mut request = Request::builder().method(method).body(Body::empty()).unwrap();
             let mut response = Ok(Response::builder().status(code).body(()).unwrap());
-            assert_eq!(SafeRetryPolicy(RetryPolicy::default()).retry(&mut request, &mut response).is_some(), should_retry, "{method} {code}");
+            assert_eq!(
+                SafeRetryPolicy(RetryPolicy::default())
+                    .retry(&mut request, &mut response)
+                    .is_some(),
+                should_retry,
+                "{method} {code}"
+            );
         }
     }
 }

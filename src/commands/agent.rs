@@ -16,13 +16,16 @@ use piecework_api::{bootstrap_token::Token, cluster_ip};
 use piecework_apiserver::pki::Pki;
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_join::{Membership, Trust, connection::Server};
-use piecework_node::{host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
+use piecework_node::{
+    host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
+    registration::Registration,
+};
 use tokio::sync::{oneshot, watch};
 
 use crate::{
     cli::AgentOptions,
     data_dir,
-    host::{source_address_for, node_name},
+    host::{node_name, source_address_for},
     node::{
         describe_exit, ownership,
         runtime::{NodeRuntime, host_is_shutting_down},
@@ -35,7 +38,11 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     piecework_runtime::check_privileges()?;
     let state_dir = data_dir::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
-    let name = options.node_name.clone().or(ownership::saved_node_name(&state_dir)?).unwrap_or_else(node_name);
+    let name = options
+        .node_name
+        .clone()
+        .or(ownership::saved_node_name(&state_dir)?)
+        .unwrap_or_else(node_name);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     // Lock before contacting the server. Two agents in one directory would act as the same node.
     let _lock = ownership::lock(&state_dir).await?;
@@ -70,11 +77,19 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     // Claim only after joining, so that a rejected node name is not saved for the next start.
     ownership::claim(&state_dir, &owner)?;
     let (registered, registration_done) = oneshot::channel();
-    let node_options = node_options(&options, &name, &state_dir, &joined, registered, host_shutdown.clone())?;
+    let node_options =
+        node_options(&options, &name, &state_dir, &joined, registered, host_shutdown.clone())?;
     let JoinedNode { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
     let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
-    let mut agent = tokio::spawn(piecework_node::run(node_options, membership.client.clone(), runtime, images, clock, stopped));
+    let mut agent = tokio::spawn(piecework_node::run(
+        node_options,
+        membership.client.clone(),
+        runtime,
+        images,
+        clock,
+        stopped,
+    ));
     let announce_ready = async {
         if registration_done.await.is_ok() {
             let mut stdout = std::io::stdout().lock();
@@ -108,7 +123,13 @@ struct JoinedNode {
 }
 
 /// Joins the server, retrying until it is reachable.
-async fn join(options: &AgentOptions, server: Server, name: &str, state_dir: &Path, clock: Arc<dyn Clock>) -> anyhow::Result<JoinedNode> {
+async fn join(
+    options: &AgentOptions,
+    server: Server,
+    name: &str,
+    state_dir: &Path,
+    clock: Arc<dyn Clock>,
+) -> anyhow::Result<JoinedNode> {
     let api = loop {
         match server.resolve().await {
             Ok(api) => break api,
@@ -122,7 +143,10 @@ async fn join(options: &AgentOptions, server: Server, name: &str, state_dir: &Pa
     let join_options = piecework_join::Options {
         server,
         token: options.token_file.as_deref().map(read_token).transpose()?.flatten(),
-        trust: Trust { certificate: options.ca_file.as_deref().map(read).transpose()?, hashes: options.ca_cert_hash.clone() },
+        trust: Trust {
+            certificate: options.ca_file.as_deref().map(read).transpose()?,
+            hashes: options.ca_cert_hash.clone(),
+        },
         directory: state_dir.join("node-identity"),
         node_name: name.to_owned(),
         address,
@@ -140,14 +164,21 @@ fn node_options(
     registered: oneshot::Sender<()>,
     host_shutdown: HostShutdown,
 ) -> anyhow::Result<piecework_node::Options> {
-    let service_range = options.service_cidr.map_or_else(|| cluster_ip::range().parse(), Ok).map_err(anyhow::Error::msg)?;
+    let service_range = options
+        .service_cidr
+        .map_or_else(|| cluster_ip::range().parse(), Ok)
+        .map_err(anyhow::Error::msg)?;
     let registration = Registration {
         identity: data_dir::identity(state_dir)?,
         address: joined.address,
         port: options.port,
         labels: options.node_labels.iter().cloned().collect(),
         taints: options.register_with_taints.clone(),
-        lease_seconds: options.node_lease_duration.as_secs().try_into().context("--node-lease-duration")?,
+        lease_seconds: options
+            .node_lease_duration
+            .as_secs()
+            .try_into()
+            .context("--node-lease-duration")?,
         wait_for_pod_cidr: options.wait_for_pod_cidr,
     };
     Ok(piecework_node::Options {
@@ -171,13 +202,25 @@ fn read(path: &Path) -> anyhow::Result<String> {
 /// a certificate.
 fn read_token(path: &Path) -> anyhow::Result<Option<Token>> {
     if !path.exists() {
-        tracing::info!("token file {} not found; this node can only connect if it has joined before", path.display());
+        tracing::info!(
+            "token file {} not found; this node can only connect if it has joined before",
+            path.display()
+        );
         return Ok(None);
     }
     let text = read(path)?;
-    let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or_default();
+    let line = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with('#'))
+        .unwrap_or_default();
     let token = Token::parse(line);
-    token.map(Some).with_context(|| format!("{} does not contain a bootstrap token of the form abcdef.0123456789abcdef", path.display()))
+    token.map(Some).with_context(|| {
+        format!(
+            "{} does not contain a bootstrap token of the form abcdef.0123456789abcdef",
+            path.display()
+        )
+    })
 }
 
 #[cfg(test)]

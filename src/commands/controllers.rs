@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use kube::client::retry::RetryPolicy;
 use piecework_client::{
     clock::SystemClock,
-    throttle::{with_limits, wait_until_unauthorized},
+    throttle::{wait_until_unauthorized, with_limits},
 };
 use piecework_controllers::Scope;
 
@@ -22,24 +22,35 @@ use crate::{
 
 pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
-    let direct = retry::build_client(load_config(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
+    let direct =
+        retry::build_client(load_config(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
     let client = with_limits(direct.clone());
-    let scope = if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
+    let scope =
+        if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);
     let controllers = piecework_controllers::Options { scope, ..controller_options(&options.jobs) };
     // Use the unthrottled client, so that Lease renewals do not queue behind Job requests.
-    let elector =
-        options.leader_elect.then(|| piecework_controllers::candidate(&direct, &controllers.scope, clock.clone(), process_identity()));
+    let elector = options.leader_elect.then(|| {
+        piecework_controllers::candidate(
+            &direct,
+            &controllers.scope,
+            clock.clone(),
+            process_identity(),
+        )
+    });
     let run = async {
         match &elector {
-            Some(elector) => piecework_controllers::run_elected(elector, client, clock, controllers).await,
+            Some(elector) => {
+                piecework_controllers::run_elected(elector, client, clock, controllers).await
+            }
             None => piecework_controllers::run(client, clock, controllers).await,
         }
     };
     tokio::select! {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {}
-        () = wait_until_unauthorized(&direct) => bail!("the API server no longer accepts the kubeconfig's credentials; renew them and restart"),
+        () = wait_until_unauthorized(&direct) => bail!("the API server no longer accepts the kubeconfig's credentials; \
+             renew them and restart"),
         () = run => {}
     }
     let Some(elector) = elector else { return Ok(()) };

@@ -10,11 +10,15 @@ use piecework_images::ImageStore;
 use crate::{cli::ImageOptions, data_dir};
 
 pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
-    let adds_images = matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. });
-    if let Some(directory) = options.data_dir.as_ref().filter(|directory| !adds_images && !directory.exists()) {
+    let adds_images =
+        matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. });
+    if let Some(directory) =
+        options.data_dir.as_ref().filter(|directory| !adds_images && !directory.exists())
+    {
         bail!("data directory {} does not exist", directory.display());
     }
     let directory = data_dir::prepare(options.data_dir)?;
-    let store = ImageStore::open(&directory.join("images"))?.with_registries(options.registries.to_config());
+    let store = ImageStore::open(&directory.join("images"))?
+        .with_registries(options.registries.to_config());
     Ok(piecework_cli::image::run(&store, options.command).await?)
 }

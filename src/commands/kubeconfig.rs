@@ -21,7 +21,10 @@ pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     };
     let pki = directory.join("pki");
     if !pki.join("pki/ca.crt").exists() {
-        bail!("no CA found in {}; pass an initialized server data directory with --data-dir", directory.display());
+        bail!(
+            "no CA found in {}; pass an initialized server data directory with --data-dir",
+            directory.display()
+        );
     }
     let pki = Pki::open(&pki)?;
     let server = match options.server {
@@ -30,14 +33,20 @@ pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     };
     let text = match &options.user {
         None => pki.kubeconfig(&server, ADMINISTRATOR.0, ADMINISTRATOR.1),
-        Some(user) => pki.kubeconfig(&server, user, &options.groups.iter().map(String::as_str).collect::<Vec<_>>()),
+        Some(user) => pki.kubeconfig(
+            &server,
+            user,
+            &options.groups.iter().map(String::as_str).collect::<Vec<_>>(),
+        ),
     };
     std::io::stdout().write_all(text?.as_bytes()).context("write to standard output")
 }
 
 /// Reads the server URL from a kubeconfig file.
 fn read_server_url(path: &Path) -> anyhow::Result<String> {
-    let config = Kubeconfig::read_from(path).with_context(|| format!("failed to read {} (use --server to set the URL)", path.display()))?;
+    let config = Kubeconfig::read_from(path).with_context(|| {
+        format!("failed to read {} (use --server to set the URL)", path.display())
+    })?;
     let server = config.clusters.into_iter().filter_map(|cluster| cluster.cluster?.server).next();
     server.with_context(|| format!("{} has no server URL; use --server", path.display()))
 }

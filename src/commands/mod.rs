@@ -32,7 +32,9 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
 }
 
 fn prepare(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
-    if let Command::Server(ServerOptions { node, .. }) | Command::Agent(AgentOptions { node, .. }) = command {
+    if let Command::Server(ServerOptions { node, .. }) | Command::Agent(AgentOptions { node, .. }) =
+        command
+    {
         ensure!(node.cni_conf_dir.is_none() || data_dir::is_root(), "--cni-conf-dir needs root");
     }
     if matches!(command, Command::Server(_) | Command::Agent(_) | Command::Run(_)) {
@@ -50,11 +52,21 @@ fn prepare(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
 /// Returns the `--data-dir` option if the command uses the embedded runtime or its image store.
 fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
     match command {
-        Command::Server(options) if !options.no_agent && options.node.runtime == RuntimeChoice::Embedded => Some(&mut options.data_dir),
-        Command::Agent(options) if options.node.runtime == RuntimeChoice::Embedded => Some(&mut options.data_dir),
+        Command::Server(options)
+            if !options.no_agent && options.node.runtime == RuntimeChoice::Embedded =>
+        {
+            Some(&mut options.data_dir)
+        }
+        Command::Agent(options) if options.node.runtime == RuntimeChoice::Embedded => {
+            Some(&mut options.data_dir)
+        }
         Command::Run(options) if !options.attach => Some(&mut options.data_dir),
         // The command reports a mistyped directory, so it must not be created here.
-        Command::Image(options) if options.data_dir.as_ref().is_none_or(|directory| directory.exists()) => Some(&mut options.data_dir),
+        Command::Image(options)
+            if options.data_dir.as_ref().is_none_or(|directory| directory.exists()) =>
+        {
+            Some(&mut options.data_dir)
+        }
         _ => None,
     }
 }
@@ -75,5 +87,8 @@ async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 fn controller_options(options: &JobOptions) -> piecework_controllers::Options {
-    piecework_controllers::Options { job_backoff_cap: options.job_backoff_cap, ..Default::default() }
+    piecework_controllers::Options {
+        job_backoff_cap: options.job_backoff_cap,
+        ..Default::default()
+    }
 }

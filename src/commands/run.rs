@@ -38,7 +38,11 @@ pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         rlimits: options.default_ulimit,
-        ..ControlPlaneConfig::ephemeral(ephemeral.path().to_path_buf(), StoreConfig::Temporary, controller_options(&options.jobs))
+        ..ControlPlaneConfig::ephemeral(
+            ephemeral.path().to_path_buf(),
+            StoreConfig::Temporary,
+            controller_options(&options.jobs),
+        )
     };
     let mut control_plane = ControlPlane::start(config).await?;
     let client = control_plane.admin_client();

@@ -18,7 +18,9 @@ use crate::{
 
 pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     if options.no_agent || options.no_controllers {
-        ignored_flag_warnings(std::env::args_os()).iter().for_each(|warning| tracing::warn!("{warning}"));
+        ignored_flag_warnings(std::env::args_os())
+            .iter()
+            .for_each(|warning| tracing::warn!("{warning}"));
     }
     let mut shutdown = signals::shutdown()?;
     let state = data_dir::prepare(options.data_dir)?;
@@ -59,7 +61,12 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     {
         let mut stdout = std::io::stdout().lock();
         // Keep serving even if stdout is closed.
-        let _ = writeln!(stdout, "ready: https://{} (KUBECONFIG={})", control_plane.address, control_plane.kubeconfig.display());
+        let _ = writeln!(
+            stdout,
+            "ready: https://{} (KUBECONFIG={})",
+            control_plane.address,
+            control_plane.kubeconfig.display()
+        );
         let _ = stdout.flush();
     }
     tokio::select! {
@@ -75,7 +82,9 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         // stderr may be closed.
         let _ = writeln!(
             std::io::stderr(),
-            "{running} containers are still running and will be adopted at the next start; to stop them, run `kubectl delete cronjobs,jobs,pods --all -A` before stopping the server"
+            "{running} containers are still running and will be adopted at the next start; \
+             to stop them, run `kubectl delete cronjobs,jobs,pods --all -A` before stopping the \
+             server"
         );
     }
     Ok(())

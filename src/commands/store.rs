@@ -18,7 +18,9 @@ use piecework_store::{
 };
 
 use crate::{
-    cli::store::{BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StoreLocation},
+    cli::store::{
+        BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StoreLocation,
+    },
     control_plane::store::{etcd_options, has_embedded_store, superseded},
     data_dir,
 };
@@ -41,15 +43,23 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
         }
         superseded::ensure_not_marked(directory)?;
     }
-    let from = open(&options.from, &options.etcd, None).await.with_context(|| format!("open {}", options.from))?;
+    let from = open(&options.from, &options.etcd, None)
+        .await
+        .with_context(|| format!("open {}", options.from))?;
     let first = from.revision().await?;
-    let to = open(&options.to, &options.etcd, Some(first)).await.with_context(|| format!("open {}", options.to))?;
-    let copied = copy(&*from, &*to).await.with_context(|| format!("copy {} to {}", options.from, options.to))?;
+    let to = open(&options.to, &options.etcd, Some(first))
+        .await
+        .with_context(|| format!("open {}", options.to))?;
+    let copied = copy(&*from, &*to)
+        .await
+        .with_context(|| format!("copy {} to {}", options.from, options.to))?;
     // Transfer the CA from or to the files of the embedded side.
     for location in [&options.from, &options.to] {
         let StoreLocation::Embedded(directory) = location else { continue };
         let pki = directory.join("pki");
-        if pki.join("pki/ca.crt").try_exists().unwrap_or(true) || !to.list("/pki/", None, 1, None).await?.entries.is_empty() {
+        if pki.join("pki/ca.crt").try_exists().unwrap_or(true)
+            || !to.list("/pki/", None, 1, None).await?.entries.is_empty()
+        {
             Pki::open_shared(&pki, &*to).await?;
         }
     }
@@ -64,14 +74,28 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
 }
 
 /// Opens a store. With `create_above`, a missing store is created above that revision.
-async fn open(location: &StoreLocation, flags: &EtcdFlags, create_above: Option<u64>) -> anyhow::Result<Arc<dyn Store>> {
+async fn open(
+    location: &StoreLocation,
+    flags: &EtcdFlags,
+    create_above: Option<u64>,
+) -> anyhow::Result<Arc<dyn Store>> {
     let (create_if_missing, first_revision) = (create_above.is_some(), create_above.unwrap_or(0));
     Ok(match location {
         StoreLocation::Embedded(directory) => {
             let directory = data_dir::prepare(Some(directory.clone()))?;
-            EmbeddedStore::open(&directory.join("store"), EmbeddedOptions { first_revision, ..EmbeddedOptions::default() })?
+            EmbeddedStore::open(
+                &directory.join("store"),
+                EmbeddedOptions { first_revision, ..EmbeddedOptions::default() },
+            )?
         }
-        StoreLocation::Etcd(endpoints) => EtcdStore::open(EtcdOptions { create_if_missing, first_revision, ..etcd_options(endpoints.clone(), flags)? }).await?,
+        StoreLocation::Etcd(endpoints) => {
+            EtcdStore::open(EtcdOptions {
+                create_if_missing,
+                first_revision,
+                ..etcd_options(endpoints.clone(), flags)?
+            })
+            .await?
+        }
     })
 }
 
@@ -86,7 +110,8 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
     let directory = resolve_data_dir(options.data_dir.clone())?;
     if !has_embedded_store(&directory) {
         bail!(
-            "{} does not contain a store; pass a server's data directory with --data-dir (to back up etcd, use `etcdctl snapshot save`)",
+            "{} does not contain a store; pass a server's data directory with --data-dir (to back \
+             up etcd, use `etcdctl snapshot save`)",
             directory.display()
         );
     }
@@ -94,7 +119,10 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
     let mut attachments: Vec<Attachment> = Vec::new();
     for name in CA_FILES {
         let path = ca_dir(&directory).join(name);
-        attachments.push((name.to_owned(), std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?));
+        attachments.push((
+            name.to_owned(),
+            std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?,
+        ));
     }
     embedded::backup(&directory.join("store"), &options.file, &attachments)?;
     print_summary(&format!("backed up {} to {}", directory.display(), options.file.display()));
@@ -107,11 +135,14 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
     // No store commits a million writes per second, so the time in microseconds exceeds the
     // revision of any earlier restore.
     let min_revision = SystemClock.now().as_microsecond().max(0).cast_unsigned();
-    let revision = embedded::restore(&options.file, &directory.join("store"), min_revision, |attachments| {
-        restore_ca(&target, attachments).map_err(|error| piecework_store::Error::Backend(format!("{error:#}")))
-    })?;
+    let revision =
+        embedded::restore(&options.file, &directory.join("store"), min_revision, |attachments| {
+            restore_ca(&target, attachments)
+                .map_err(|error| piecework_store::Error::Backend(format!("{error:#}")))
+        })?;
     print_summary(&format!(
-        "restored {} from {} at revision {revision}; stop the old server's containers before starting the new one",
+        "restored {} from {} at revision {revision}; stop the old server's containers before \
+         starting the new one",
         directory.display(),
         options.file.display()
     ));
@@ -120,17 +151,28 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
 
 /// Writes the CA files. An identical CA left by an interrupted restore is accepted.
 fn restore_ca(target: &Path, attachments: &[Attachment]) -> anyhow::Result<()> {
-    let attached = |name: &str| attachments.iter().find(|(attached, _)| attached == name).map(|(_, content)| content);
-    let existing = piecework_fs::private::read(&target.join("ca.crt")).with_context(|| format!("read {}", target.display()))?;
+    let attached = |name: &str| {
+        attachments.iter().find(|(attached, _)| attached == name).map(|(_, content)| content)
+    };
+    let existing = piecework_fs::private::read(&target.join("ca.crt"))
+        .with_context(|| format!("read {}", target.display()))?;
     if existing.is_some_and(|existing| Some(&existing) != attached("ca.crt")) {
-        bail!("{} exists and contains a different CA; move it aside or restore into a new data directory", target.display());
+        bail!(
+            "{} exists and contains a different CA; move it aside or restore into a new data \
+             directory",
+            target.display()
+        );
     }
-    piecework_fs::private::make_directory(target).with_context(|| format!("create {}", target.display()))?;
+    piecework_fs::private::make_directory(target)
+        .with_context(|| format!("create {}", target.display()))?;
     for name in CA_FILES {
         let (path, Some(content)) = (target.join(name), attached(name)) else { continue };
-        piecework_fs::private::write(&path, content).with_context(|| format!("write {}", path.display()))?;
+        piecework_fs::private::write(&path, content)
+            .with_context(|| format!("write {}", path.display()))?;
     }
-    std::fs::File::open(target).and_then(|directory| directory.sync_all()).with_context(|| format!("sync {}", target.display()))
+    std::fs::File::open(target)
+        .and_then(|directory| directory.sync_all())
+        .with_context(|| format!("sync {}", target.display()))
 }
 
 /// Prints the result, ignoring write errors because the operation has already succeeded.

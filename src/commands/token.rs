@@ -12,13 +12,15 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use piecework_api::bootstrap_token::{self, ID_LENGTH, NAMESPACE, SECRET_LENGTH, Token};
-use piecework_client::Api;
-use piecework_client::clock::{Clock, SystemClock};
+use piecework_client::{
+    Api,
+    clock::{Clock, SystemClock},
+};
 
 use super::verbs;
 use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
-    client::kubeconfig::{load_config, external_url, infer_config},
+    client::kubeconfig::{external_url, infer_config, load_config},
     data_dir,
 };
 
@@ -31,33 +33,51 @@ pub async fn execute(options: TokenOptions) -> anyhow::Result<()> {
 }
 
 async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
-    if let Some(group) = options.groups.iter().find(|group| !bootstrap_token::is_valid_group(group)) {
-        bail!("--group {group}: expected system:bootstrappers:NAME, where NAME contains only a-z, 0-9, ':' and '-'");
+    if let Some(group) = options.groups.iter().find(|group| !bootstrap_token::is_valid_group(group))
+    {
+        bail!(
+            "--group {group}: expected system:bootstrappers:NAME, where NAME contains only a-z, \
+             0-9, ':' and '-'"
+        );
     }
-    let config = match options.kubeconfig.or(options.data_dir.map(|directory| directory.join("kubeconfig"))) {
-        Some(file) => load_config(&file).await,
-        None if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => infer_config().await,
-        None => load_config(&data_dir::default_path()?.join("kubeconfig")).await,
-    };
+    let config =
+        match options.kubeconfig.or(options.data_dir.map(|directory| directory.join("kubeconfig")))
+        {
+            Some(file) => load_config(&file).await,
+            None if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => {
+                infer_config().await
+            }
+            None => load_config(&data_dir::default_path()?.join("kubeconfig")).await,
+        };
     let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let pin = pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
     let client = verbs::connect(config)?;
 
     let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
-    let expires = if ttl.is_zero() { None } else { Some(SystemClock.now().checked_add(ttl).context("--ttl")?) };
+    let expires = if ttl.is_zero() {
+        None
+    } else {
+        Some(SystemClock.now().checked_add(ttl).context("--ttl")?)
+    };
     let token = Token { id: random_string(ID_LENGTH)?, secret: random_string(SECRET_LENGTH)? };
-    let secret = bootstrap_token::build_secret(&token, expires, &options.groups, &options.description);
+    let secret =
+        bootstrap_token::build_secret(&token, expires, &options.groups, &options.description);
     let secret: Secret = piecework_codec::from_value(&secret)?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     secrets.create(&PostParams::default(), &secret).await.context("create the token")?;
-    writeln!(std::io::stdout(), "{}.{}", token.id, token.secret).context("write the token to standard output")?;
+    writeln!(std::io::stdout(), "{}.{}", token.id, token.secret)
+        .context("write the token to standard output")?;
     let url = external_url(url.trim_end_matches('/'));
-    let _ = writeln!(stderr(), "to join a node, run: piecework agent --server {url} --token-file FILE{pin}");
+    let _ = writeln!(
+        stderr(),
+        "to join a node, run: piecework agent --server {url} --token-file FILE{pin}"
+    );
     if ["://127.", "://localhost", "://[::1]"].iter().any(|loopback| url.contains(loopback)) {
         let _ = writeln!(
             stderr(),
-            "warning: other hosts cannot reach {url}; start the server with --listen ADDRESS:6443, using an external address of this host"
+            "warning: other hosts cannot reach {url}; start the server with --listen \
+             ADDRESS:6443, using an external address of this host"
         );
     }
     Ok(())
@@ -65,8 +85,13 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
 
 /// Pins every CA of the kubeconfig (DER): any of them may have signed the server's certificate.
 fn pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
-    let flags = cas.iter().map(|der| piecework_join::trust::hash(der).map(|hash| format!(" --ca-cert-hash {hash}")));
-    flags.collect::<Result<String, _>>().map_err(anyhow::Error::msg).context("read the CA bundle of the kubeconfig")
+    let flags = cas
+        .iter()
+        .map(|der| piecework_join::trust::hash(der).map(|hash| format!(" --ca-cert-hash {hash}")));
+    flags
+        .collect::<Result<String, _>>()
+        .map_err(anyhow::Error::msg)
+        .context("read the CA bundle of the kubeconfig")
 }
 
 /// Returns `length` uniformly random characters from `/dev/urandom`.
@@ -93,16 +118,30 @@ mod tests {
 
     #[test]
     fn every_ca_is_pinned() {
-        let cas = ["a", "b"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert.der().to_vec());
+        let cas = ["a", "b"].map(|name| {
+            rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert.der().to_vec()
+        });
         let flags = pin_flags(&cas).unwrap();
-        assert!(cas.iter().all(|der| flags.contains(&piecework_join::trust::hash(der).unwrap())), "{flags}");
+        assert!(
+            cas.iter().all(|der| flags.contains(&piecework_join::trust::hash(der).unwrap())),
+            "{flags}"
+        );
         assert!(pin_flags(&[vec![0]]).is_err());
     }
 
     #[test]
     fn generates_valid_distinct_tokens() {
-        let generate = || format!("{}.{}", random_string(ID_LENGTH).unwrap(), random_string(SECRET_LENGTH).unwrap());
+        let generate = || {
+            format!(
+                "{}.{}",
+                random_string(ID_LENGTH).unwrap(),
+                random_string(SECRET_LENGTH).unwrap()
+            )
+        };
         let (first, second) = (generate(), generate());
-        assert!(Token::parse(&first).is_some() && Token::parse(&second).is_some() && first != second, "{first} {second}");
+        assert!(
+            Token::parse(&first).is_some() && Token::parse(&second).is_some() && first != second,
+            "{first} {second}"
+        );
     }
 }

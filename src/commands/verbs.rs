@@ -7,7 +7,7 @@ use kube::client::retry::RetryPolicy;
 
 use crate::{
     client::{
-        kubeconfig::{load_config, infer_config},
+        kubeconfig::{infer_config, load_config},
         retry,
     },
     data_dir,
@@ -37,7 +37,9 @@ pub async fn client() -> anyhow::Result<kube::Client> {
         None => infer_config().await,
     };
     let client = config.and_then(connect);
-    client.context("no server is configured: start `piecework server` and set KUBECONFIG=DIR/kubeconfig")
+    client.context(
+        "no server is configured: start `piecework server` and set KUBECONFIG=DIR/kubeconfig",
+    )
 }
 
 /// Builds a client for interactive use. kube's default policy suits controllers and retries

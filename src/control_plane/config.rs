@@ -56,7 +56,11 @@ pub struct ControlPlaneConfig {
 impl ControlPlaneConfig {
     /// Returns the defaults for a temporary server on a free loopback port, without a node agent.
     /// Images are stored under `state`.
-    pub fn ephemeral(state: PathBuf, store: StoreConfig, controllers: piecework_controllers::Options) -> Self {
+    pub fn ephemeral(
+        state: PathBuf,
+        store: StoreConfig,
+        controllers: piecework_controllers::Options,
+    ) -> Self {
         ControlPlaneConfig {
             images: state.join("images"),
             state,

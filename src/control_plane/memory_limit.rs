@@ -29,7 +29,11 @@ pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
     let used = move || {
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|(sampled_at, _)| sampled_at.elapsed() >= SAMPLE_INTERVAL);
-        let used = last.get_or_insert_with(|| (Instant::now(), used_bytes(&read(Path::new("/proc/self/status"))))).1;
+        let used = last
+            .get_or_insert_with(|| {
+                (Instant::now(), used_bytes(&read(Path::new("/proc/self/status"))))
+            })
+            .1;
         if used >= bytes {
             request_purge();
         }
@@ -67,13 +71,20 @@ fn used_bytes(status: &str) -> usize {
 /// ancestors.
 fn available_memory(read: impl Fn(&Path) -> String) -> Option<usize> {
     let memberships = read(Path::new("/proc/self/cgroup"));
-    let layout = cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo"))).unwrap_or(Layout::Absent);
+    let layout =
+        cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo"))).unwrap_or(Layout::Absent);
     let (cgroup_path, file) = match layout {
-        Layout::V1 { .. } => (cgroup::parse_memberships(&memberships).remove("memory").unwrap_or_default(), "memory.limit_in_bytes"),
+        Layout::V1 { .. } => (
+            cgroup::parse_memberships(&memberships).remove("memory").unwrap_or_default(),
+            "memory.limit_in_bytes",
+        ),
         _ => (cgroup::original_v2_path(&memberships).to_owned(), "memory.max"),
     };
-    let directories = Path::new(&cgroup_path).ancestors().filter_map(|path| layout.directory("memory", path.to_str()?));
-    let limits = directories.filter_map(|directory| read(&directory.join(file)).trim().parse().ok());
+    let directories = Path::new(&cgroup_path)
+        .ancestors()
+        .filter_map(|path| layout.directory("memory", path.to_str()?));
+    let limits =
+        directories.filter_map(|directory| read(&directory.join(file)).trim().parse().ok());
     limits.chain(parse_kb_field(&read(Path::new("/proc/meminfo")), "MemTotal")).min()
 }
 
@@ -95,14 +106,34 @@ mod tests {
         type Row<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)], usize);
         let rows: [Row; 4] = [
             ("", "", &[], 8192),
-            (V2, "0::/a/b", &[("/c/a/b/memory.max", "max\n"), ("/c/a/memory.max", "500\n"), ("/c/other/memory.max", "1\n")], 500),
+            (
+                V2,
+                "0::/a/b",
+                &[
+                    ("/c/a/b/memory.max", "max\n"),
+                    ("/c/a/memory.max", "500\n"),
+                    ("/c/other/memory.max", "1\n"),
+                ],
+                500,
+            ),
             (V1, "4:memory:/a", &[("/c/a/memory.limit_in_bytes", "9223372036854771712\n")], 8192),
             // A container that has only its own cgroup mounted.
             (V1, "4:memory:/docker/a", &[("/c/memory.limit_in_bytes", "700\n")], 700),
         ];
         for (mounts, cgroup_path, limits, bytes) in rows {
-            let files = [("/proc/meminfo", "MemTotal:  8 kB"), ("/proc/self/mountinfo", mounts), ("/proc/self/cgroup", cgroup_path)];
-            let read = |path: &Path| files.iter().chain(limits).filter(|(name, _)| path == Path::new(name)).map(|file| file.1).collect();
+            let files = [
+                ("/proc/meminfo", "MemTotal:  8 kB"),
+                ("/proc/self/mountinfo", mounts),
+                ("/proc/self/cgroup", cgroup_path),
+            ];
+            let read = |path: &Path| {
+                files
+                    .iter()
+                    .chain(limits)
+                    .filter(|(name, _)| path == Path::new(name))
+                    .map(|file| file.1)
+                    .collect()
+            };
             assert_eq!(available_memory(read), Some(bytes), "{cgroup_path}");
         }
     }

@@ -28,7 +28,10 @@ use piecework_client::{
     election::Elector,
 };
 use piecework_controllers::{HostVolumes, certificates::CertificateSigner};
-use piecework_node::{host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
+use piecework_node::{
+    host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
+    registration::Registration,
+};
 use piecework_runtime::{ContainerState, ContainerStatus};
 use piecework_store::Store;
 use tokio::{
@@ -50,8 +53,14 @@ use crate::{
     },
 };
 
-/// The API server's names inside the cluster; clients in Pods check its certificate against one of them, or against the Service's address.
-const API_SERVICE_NAMES: [&str; 4] = ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
+/// The API server's names inside the cluster; clients in Pods check its certificate against one of
+/// them, or against the Service's address.
+const API_SERVICE_NAMES: [&str; 4] = [
+    "kubernetes",
+    "kubernetes.default",
+    "kubernetes.default.svc",
+    "kubernetes.default.svc.cluster.local",
+];
 
 /// How long to wait for the local Node to register before continuing. A store that rejects writes
 /// must still be readable.
@@ -90,11 +99,20 @@ impl ControlPlane {
             lock = Some(ownership::lock(&config.state).await?);
         }
         let shared = matches!(config.store, StoreConfig::Etcd(_));
-        let store = config.store.clone().with_memory_limit(memory_limit::resolve(config.memory_limit).map(|limit| limit.bytes)).open(&config.state).await?;
+        let store = config
+            .store
+            .clone()
+            .with_memory_limit(memory_limit::resolve(config.memory_limit).map(|limit| limit.bytes))
+            .open(&config.state)
+            .await?;
         let listener = bind(config.listen)?;
         let address = listener.local_addr()?;
         let directory = config.state.join("pki");
-        let pki = if shared { Pki::open_shared(&directory, &*store).await } else { Pki::open(&directory) };
+        let pki = if shared {
+            Pki::open_shared(&directory, &*store).await
+        } else {
+            Pki::open(&directory)
+        };
         let pki = pki.context("certificates")?;
         let apiserver = start_apiserver(&config, store, address, &pki).await?;
         if config.agent {
@@ -108,22 +126,36 @@ impl ControlPlane {
         let node_ip = config.node_ip.unwrap_or_else(|| node_address(address.ip()));
         if address.ip().is_unspecified() && config.node_ip.is_none() && node_ip.is_loopback() {
             tracing::warn!(
-                "no default route found, so the server certificate has no externally reachable address; set one with --node-ip"
+                "no default route found, so the server certificate has no externally reachable \
+                 address; set one with --node-ip"
             );
         }
-        let mut names: Vec<String> = API_SERVICE_NAMES.iter().map(|name| (*name).to_owned()).collect();
-        names.extend([address.ip().to_string(), config.node_name.clone(), cluster.api_service().to_string(), node_ip.to_string()]);
+        let mut names: Vec<String> =
+            API_SERVICE_NAMES.iter().map(|name| (*name).to_owned()).collect();
+        names.extend([
+            address.ip().to_string(),
+            config.node_name.clone(),
+            cluster.api_service().to_string(),
+            node_ip.to_string(),
+        ]);
         // The address that `piecework kubeconfig` advertises (`kubeconfig::external_url`).
         names.push(node_address(address.ip()).to_string());
         names.append(&mut config.extra_sans);
         let tls = pki.server_config(&names)?;
         let kubeconfig = config.state.join("kubeconfig");
-        let mut kubeconfig_file = KubeconfigFile::new(pki.clone(), kubeconfig.clone(), address.to_string(), ADMINISTRATOR);
+        let mut kubeconfig_file = KubeconfigFile::new(
+            pki.clone(),
+            kubeconfig.clone(),
+            address.to_string(),
+            ADMINISTRATOR,
+        );
         let time = system_clock();
         match kubeconfig_file.renew(time()) {
             // Start anyway, because freeing space on a full disk needs a running server. Renewal is
             // retried later.
-            Err(error) if kubeconfig.exists() => tracing::warn!(%error, "failed to update {}; will retry", kubeconfig.display()),
+            Err(error) if kubeconfig.exists() => {
+                tracing::warn!(%error, "failed to update {}; will retry", kubeconfig.display())
+            }
             renewed => drop(renewed?),
         }
 
@@ -144,10 +176,18 @@ impl ControlPlane {
             Some(options) => {
                 let authority: Arc<dyn CertificateSigner> = Arc::new(LocalSigner {
                     pki: pki.clone(),
-                    reserved: reserved_names(&names, (!config.agent).then_some(&config.node_name), address.ip()),
+                    reserved: reserved_names(
+                        &names,
+                        (!config.agent).then_some(&config.node_name),
+                        address.ip(),
+                    ),
                 });
-                let volumes = config.agent.then(|| HostVolumes { directory: config.state.join("volumes"), node: config.node_name.clone() });
-                let options = piecework_controllers::Options { volumes, signer: Some(authority), ..options };
+                let volumes = config.agent.then(|| HostVolumes {
+                    directory: config.state.join("volumes"),
+                    node: config.node_name.clone(),
+                });
+                let options =
+                    piecework_controllers::Options { volumes, signer: Some(authority), ..options };
                 let (task, elector) = start_controllers(&apiserver, options, &clock, shared);
                 (Some(task), elector)
             }
@@ -184,10 +224,19 @@ impl ControlPlane {
         clock: Arc<dyn Clock>,
         stopped: watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
-        let containers =
-            NodeRuntime::open(&config.runtime, &config.state, &config.images, config.registries, config.host_image, config.cni, config.rlimits).await?;
+        let containers = NodeRuntime::open(
+            &config.runtime,
+            &config.state,
+            &config.images,
+            config.registries,
+            config.host_image,
+            config.cni,
+            config.rlimits,
+        )
+        .await?;
         // Like a remote agent, it has only the permissions of its own node.
-        let identity = Identity::new(format!("system:node:{}", config.node_name), &["system:nodes"]);
+        let identity =
+            Identity::new(format!("system:node:{}", config.node_name), &["system:nodes"]);
         let client = kube::Client::new(self.apiserver.service(identity), "default");
         let tls = pki.agent_config(&[address.to_string(), config.node_name.clone()])?;
         let (registered, registration_done) = oneshot::channel();
@@ -208,7 +257,9 @@ impl ControlPlane {
             host_shutdown: self.host_shutdown.clone(),
         };
         let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
-        self.agent = Some(tokio::spawn(piecework_node::run(options, client, runtime, images, clock, stopped)));
+        self.agent = Some(tokio::spawn(piecework_node::run(
+            options, client, runtime, images, clock, stopped,
+        )));
         self.containers = Some(containers);
         // Until then, the Node has the previous process's port, and log requests would be sent
         // there.
@@ -237,7 +288,9 @@ impl ControlPlane {
                 self.agent = None;
                 match result {
                     // Keep serving the other nodes.
-                    Ok(Err(error @ piecework_node::Error::Superseded(_))) => tracing::error!("this node has stopped running Pods: {error}"),
+                    Ok(Err(error @ piecework_node::Error::Superseded(_))) => {
+                        tracing::error!("this node has stopped running Pods: {error}")
+                    }
                     result => return describe_exit(result),
                 }
             }
@@ -283,7 +336,10 @@ impl ControlPlane {
         if let Some(elector) = self.elector.take()
             && let Err(error) = elector.release().await
         {
-            tracing::warn!(%error, "failed to release the leader lease; failover is delayed until it expires");
+            tracing::warn!(
+                %error,
+                "failed to release the leader lease; failover is delayed until it expires"
+            );
         }
         let _ = self.stop_agent.send(true);
         if let Some(agent) = self.agent.take() {
@@ -297,8 +353,14 @@ impl ControlPlane {
                 piecework_node::remove_volumes(&self.node_data).context("remove volumes")?;
             } else {
                 let sandboxes = containers.runtime.list().await.unwrap_or_default();
-                let running = |container: &&ContainerStatus| matches!(container.state, ContainerState::Running { .. });
-                still_running = sandboxes.iter().flat_map(|sandbox| sandbox.containers.values()).filter(running).count();
+                let running = |container: &&ContainerStatus| {
+                    matches!(container.state, ContainerState::Running { .. })
+                };
+                still_running = sandboxes
+                    .iter()
+                    .flat_map(|sandbox| sandbox.containers.values())
+                    .filter(running)
+                    .count();
             }
         }
         let _ = self.stop_api.send(true);
@@ -322,30 +384,62 @@ impl ControlPlane {
 fn reserved_names(names: &[String], node_name: Option<&str>, listen_ip: IpAddr) -> Vec<String> {
     // If the server listens only on loopback, all nodes are local and may use the hostname, unless
     // it was also added as an explicit SAN.
-    let node_name = node_name.filter(|node| listen_ip.is_loopback() && names.iter().filter(|name| name == node).count() == 1);
-    let shared = |name: &str| name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || Some(name) == node_name;
+    let node_name = node_name.filter(|node| {
+        listen_ip.is_loopback() && names.iter().filter(|name| name == node).count() == 1
+    });
+    let shared = |name: &str| {
+        name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || Some(name) == node_name
+    };
     let loopback = (!listen_ip.is_loopback()).then(|| "127.0.0.1".to_owned());
-    names.iter().filter(|name| !shared(name)).cloned().chain(["localhost".to_owned()]).chain(loopback).collect()
+    names
+        .iter()
+        .filter(|name| !shared(name))
+        .cloned()
+        .chain(["localhost".to_owned()])
+        .chain(loopback)
+        .collect()
 }
 
 /// Claims the data directory for this node and cluster. Must run before serving and before the
 /// controllers start.
 async fn claim_directory(config: &ControlPlaneConfig, apiserver: &ApiServer) -> anyhow::Result<()> {
     // The UID of `kube-system` identifies the cluster, and survives backups and copies.
-    let namespaces = piecework_client::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
-    let cluster = namespaces.get("kube-system").await.context("read the namespace kube-system")?.metadata.uid.unwrap_or_default();
-    ownership::claim(&config.state, &Owner { node: &config.node_name, cluster: &cluster, runtime: &config.runtime })
+    let namespaces =
+        piecework_client::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
+    let cluster = namespaces
+        .get("kube-system")
+        .await
+        .context("read the namespace kube-system")?
+        .metadata
+        .uid
+        .unwrap_or_default();
+    ownership::claim(
+        &config.state,
+        &Owner { node: &config.node_name, cluster: &cluster, runtime: &config.runtime },
+    )
 }
 
-async fn start_apiserver(config: &ControlPlaneConfig, store: Arc<dyn Store>, address: SocketAddr, pki: &Pki) -> anyhow::Result<ApiServer> {
+async fn start_apiserver(
+    config: &ControlPlaneConfig,
+    store: Arc<dyn Store>,
+    address: SocketAddr,
+    pki: &Pki,
+) -> anyhow::Result<ApiServer> {
     let kubelet_client = pki.client_config("system:piecework:apiserver", &["system:masters"])?;
-    let options = piecework_apiserver::Options { store, advertise: address.to_string(), kubelet_client, token_key: pki.token_key()? };
+    let options = piecework_apiserver::Options {
+        store,
+        advertise: address.to_string(),
+        kubelet_client,
+        token_key: pki.token_key()?,
+    };
     let apiserver = ApiServer::new(options).await?;
     apiserver.limit_store(config.store_limit);
     if let Some(limit) = memory_limit::resolve(config.memory_limit) {
         apiserver.limit_memory(limit);
     }
-    if let Ok((files, _)) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE) {
+    if let Ok((files, _)) =
+        nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)
+    {
         apiserver.limit_open_files(usize::try_from(files).unwrap_or(usize::MAX));
     }
     if let Some(path) = &config.audit_log {
@@ -376,10 +470,20 @@ fn start_controllers(
     if !shared {
         return (tokio::spawn(piecework_controllers::run(client, clock, options)), None);
     }
-    let candidate = piecework_controllers::candidate(&client, &options.scope, clock.clone(), process_identity());
+    let candidate = piecework_controllers::candidate(
+        &client,
+        &options.scope,
+        clock.clone(),
+        process_identity(),
+    );
     let elector = Arc::new(candidate.with_timing(piecework_controllers::SERVER_TIMING));
     let task_elector = elector.clone();
-    (tokio::spawn(async move { piecework_controllers::run_elected(&task_elector, client, clock, options).await }), Some(elector))
+    (
+        tokio::spawn(async move {
+            piecework_controllers::run_elected(&task_elector, client, clock, options).await
+        }),
+        Some(elector),
+    )
 }
 
 fn component_client(apiserver: &ApiServer, name: &str) -> kube::Client {
@@ -397,7 +501,9 @@ fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             bail!("{address} is in use: choose another with --listen (port 0 picks a free one)")
         }
-        Err(error) => bail!("cannot listen on {address}: {error}: choose another address with --listen"),
+        Err(error) => {
+            bail!("cannot listen on {address}: {error}: choose another address with --listen")
+        }
     }
 }
 
@@ -407,9 +513,19 @@ mod tests {
 
     #[test]
     fn reserves_hostname_unless_loopback_only() {
-        for (listen_ip, times_named, is_reserved) in [([127, 0, 0, 1], 1, false), ([127, 0, 0, 1], 2, true), ([0, 0, 0, 0], 1, true)] {
-            let reserved = reserved_names(&vec!["host".to_owned(); times_named], Some("host"), listen_ip.into());
-            assert_eq!(reserved.iter().any(|name| name == "host"), is_reserved, "{listen_ip:?} {times_named}");
+        for (listen_ip, times_named, is_reserved) in
+            [([127, 0, 0, 1], 1, false), ([127, 0, 0, 1], 2, true), ([0, 0, 0, 0], 1, true)]
+        {
+            let reserved = reserved_names(
+                &vec!["host".to_owned(); times_named],
+                Some("host"),
+                listen_ip.into(),
+            );
+            assert_eq!(
+                reserved.iter().any(|name| name == "host"),
+                is_reserved,
+                "{listen_ip:?} {times_named}"
+            );
         }
     }
 }

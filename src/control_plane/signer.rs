@@ -15,13 +15,23 @@ pub struct LocalSigner {
 
 impl fmt::Debug for LocalSigner {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("LocalSigner").field("reserved", &self.reserved).finish_non_exhaustive()
+        formatter
+            .debug_struct("LocalSigner")
+            .field("reserved", &self.reserved)
+            .finish_non_exhaustive()
     }
 }
 
 impl CertificateSigner for LocalSigner {
-    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError> {
-        self.pki.sign_request(request, usages, seconds).map_err(|error| SignError::Rejected(error.into()))
+    fn sign(
+        &self,
+        request: &Request,
+        usages: &[String],
+        seconds: Option<i64>,
+    ) -> Result<String, SignError> {
+        self.pki
+            .sign_request(request, usages, seconds)
+            .map_err(|error| SignError::Rejected(error.into()))
     }
 
     fn reserved_names(&self) -> Vec<String> {

@@ -40,7 +40,8 @@ impl EphemeralDir {
         let temp_path = directory.path().join("starting");
         let lock = File::create(&temp_path).context("create the ephemeral server's lock file")?;
         lock.lock().context("lock the ephemeral server's directory")?;
-        fs::rename(&temp_path, directory.path().join(LOCK_FILE)).context("rename the ephemeral server's lock file")?;
+        fs::rename(&temp_path, directory.path().join(LOCK_FILE))
+            .context("rename the ephemeral server's lock file")?;
         Ok(Self { directory, _lock: lock })
     }
 
@@ -63,7 +64,10 @@ impl EphemeralDir {
 pub async fn collect_abandoned(base: &Path) {
     for (directory, _lock) in find_abandoned(base) {
         if let Err(error) = remove(&directory).await {
-            tracing::warn!("failed to clean up the abandoned run in {}: {error:#}", directory.display());
+            tracing::warn!(
+                "failed to clean up the abandoned run in {}: {error:#}",
+                directory.display()
+            );
         }
     }
 }
@@ -102,7 +106,11 @@ async fn remove(directory: &Path) -> anyhow::Result<()> {
 
 /// Removes the lock file last, so that an interrupted removal is retried by a later run.
 fn remove_files(directory: &Path) -> std::io::Result<()> {
-    for entry in fs::read_dir(directory)?.collect::<std::io::Result<Vec<_>>>()?.iter().filter(|entry| entry.file_name() != LOCK_FILE) {
+    for entry in fs::read_dir(directory)?
+        .collect::<std::io::Result<Vec<_>>>()?
+        .iter()
+        .filter(|entry| entry.file_name() != LOCK_FILE)
+    {
         piecework_fs::remove_tree(&entry.path())?;
     }
     piecework_fs::remove_tree(directory)
@@ -124,7 +132,9 @@ mod tests {
         }
         fs::write(abandoned.join(LOCK_FILE), "").unwrap();
         collect_abandoned(base.path()).await;
-        assert!(!abandoned.exists() && alive.path().exists() && starting.exists() && other.exists());
+        assert!(
+            !abandoned.exists() && alive.path().exists() && starting.exists() && other.exists()
+        );
         // The next run cleans up after a failed one.
         let failed = alive.path().to_owned();
         drop(alive);

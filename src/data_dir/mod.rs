@@ -13,8 +13,22 @@ use std::{
 use anyhow::{Context, bail};
 
 /// System directories that must stay accessible to other users.
-const SHARED_DIRS: [&str; 14] =
-    ["/", "/dev/shm", "/etc", "/home", "/opt", "/run", "/srv", "/tmp", "/usr", "/usr/local", "/var", "/var/cache", "/var/lib", "/var/tmp"];
+const SHARED_DIRS: [&str; 14] = [
+    "/",
+    "/dev/shm",
+    "/etc",
+    "/home",
+    "/opt",
+    "/run",
+    "/srv",
+    "/tmp",
+    "/usr",
+    "/usr/local",
+    "/var",
+    "/var/cache",
+    "/var/lib",
+    "/var/tmp",
+];
 
 /// Returns `/var/lib/piecework` for root, and otherwise `$XDG_DATA_HOME/piecework` or
 /// `~/.local/share/piecework`.
@@ -26,7 +40,8 @@ pub fn default_path() -> anyhow::Result<PathBuf> {
     if is_root() {
         return Ok(PathBuf::from("/var/lib/piecework"));
     }
-    let data_home = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let data_home =
+        std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/share"));
     match data_home.or(home) {
         Some(base) => Ok(base.join("piecework")),
@@ -49,7 +64,12 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
         Some(path) => path,
         None => default_path()?,
     };
-    let hint = || format!("cannot use data directory {}: specify a writable one with --data-dir", path.display());
+    let hint = || {
+        format!(
+            "cannot use data directory {}: specify a writable one with --data-dir",
+            path.display()
+        )
+    };
     if let Some(reason) = rejection_reason(&path) {
         bail!("cannot use data directory {}: {reason}", path.display());
     }
@@ -63,12 +83,21 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 fn rejection_reason(path: &Path) -> Option<String> {
     let path = path.canonicalize().ok()?;
     if SHARED_DIRS.iter().any(|shared| path == Path::new(shared)) {
-        return Some("it is shared with other users, who would lose access; pass a new subdirectory with --data-dir".to_owned());
+        return Some(
+            "it is shared with other users, who would lose access; \
+             pass a new subdirectory with --data-dir"
+                .to_owned(),
+        );
     }
     // Files created by root would lock out the owner, and root cannot see the owner's rootless
     // containers.
-    let owner = ["instance", "images/content.lock"].iter().find_map(|file| fs::metadata(path.join(file)).ok())?.uid();
-    (owner != nix::unistd::geteuid().as_raw()).then(|| format!("it belongs to user {owner}; run as that user or pass a different --data-dir"))
+    let owner = ["instance", "images/content.lock"]
+        .iter()
+        .find_map(|file| fs::metadata(path.join(file)).ok())?
+        .uid();
+    (owner != nix::unistd::geteuid().as_raw()).then(|| {
+        format!("it belongs to user {owner}; run as that user or pass a different --data-dir")
+    })
 }
 
 fn check_writable(path: &Path) -> std::io::Result<()> {
@@ -88,7 +117,8 @@ pub fn identity(state_dir: &Path) -> anyhow::Result<String> {
         Some(existing) if !existing.is_empty() => Ok(existing),
         _ => {
             let new = crate::host::process_identity();
-            piecework_fs::private::write(&path, &new).with_context(|| format!("write {}", path.display()))?;
+            piecework_fs::private::write(&path, &new)
+                .with_context(|| format!("write {}", path.display()))?;
             Ok(new)
         }
     }
@@ -118,14 +148,21 @@ mod tests {
     #[test]
     fn rejects_shared_and_foreign_directories() {
         for path in ["/", "/tmp/", "/var/lib/.."] {
-            assert!(rejection_reason(Path::new(path)).is_some_and(|reason| reason.contains("shared with other users")), "{path}");
+            assert!(
+                rejection_reason(Path::new(path))
+                    .is_some_and(|reason| reason.contains("shared with other users")),
+                "{path}"
+            );
         }
         let directory = tempfile::tempdir().unwrap();
         identity(directory.path()).unwrap();
         assert_eq!(rejection_reason(directory.path()), None);
         if is_root() {
             std::os::unix::fs::chown(directory.path().join("instance"), Some(1234), None).unwrap();
-            assert!(rejection_reason(directory.path()).is_some_and(|reason| reason.contains("user 1234")));
+            assert!(
+                rejection_reason(directory.path())
+                    .is_some_and(|reason| reason.contains("user 1234"))
+            );
         }
     }
 

@@ -31,7 +31,8 @@ const AGENT_LOCK_RETRY_DELAY: Duration = Duration::from_millis(25);
 ///
 /// Fails if the owner file cannot be read.
 pub fn saved_node_name(state_dir: &Path) -> anyhow::Result<Option<String>> {
-    let is_needed = has_pods(state_dir) || ["volumes", "node-identity"].iter().any(|name| has_entries(&state_dir.join(name)));
+    let is_needed = has_pods(state_dir)
+        || ["volumes", "node-identity"].iter().any(|name| has_entries(&state_dir.join(name)));
     Ok(read_owner_file(state_dir)?.lines().next().filter(|_| is_needed).map(str::to_owned))
 }
 
@@ -60,15 +61,23 @@ impl Owner<'_> {
 /// Fails if the directory has Pods of a different owner, or if the owner file cannot be read.
 pub fn check(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
     let conflict = match read_owner_file(state_dir)?.lines().collect::<Vec<_>>()[..] {
-        [node, ..] if node != owner.node => Some(format!("the node {node}: start with --node-name {node}")),
-        [_, cluster, _] if cluster != owner.cluster => Some("another cluster: start with the previous --store and --etcd-prefix".to_owned()),
-        [_, _, other] if other != owner.runtime(state_dir) => {
-            Some(format!("another runtime ({other}): start with the previous --runtime and delete them"))
+        [node, ..] if node != owner.node => {
+            Some(format!("the node {node}: start with --node-name {node}"))
         }
+        [_, cluster, _] if cluster != owner.cluster => {
+            Some("another cluster: start with the previous --store and --etcd-prefix".to_owned())
+        }
+        [_, _, other] if other != owner.runtime(state_dir) => Some(format!(
+            "another runtime ({other}): start with the previous --runtime and delete them"
+        )),
         _ => None,
     };
     if let Some(conflict) = conflict.filter(|_| has_pods(state_dir)) {
-        bail!("{} contains Pods of {conflict}, or remove {} to abandon them", state_dir.display(), state_dir.join(OWNER_FILE).display());
+        bail!(
+            "{} contains Pods of {conflict}, or remove {} to abandon them",
+            state_dir.display(),
+            state_dir.join(OWNER_FILE).display()
+        );
     }
     Ok(())
 }
@@ -80,7 +89,10 @@ pub fn check(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
 /// Fails if [`check`] does.
 pub fn claim(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
     check(state_dir, owner)?;
-    let (path, text) = (state_dir.join(OWNER_FILE), format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.runtime(state_dir)));
+    let (path, text) = (
+        state_dir.join(OWNER_FILE),
+        format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.runtime(state_dir)),
+    );
     // Skip the sync to keep `piecework run` fast. Losing the file only skips this check at the next
     // start.
     if read_owner_file(state_dir)? != text
@@ -95,9 +107,13 @@ pub fn claim(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
 fn read_owner_file(state_dir: &Path) -> anyhow::Result<String> {
     let path = state_dir.join(OWNER_FILE);
     match fs::read_to_string(&path) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => Ok(String::new()),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
+            Ok(String::new())
+        }
         Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-        Ok(text) => Ok(Some(text).filter(|text| text.ends_with('\n') && text.lines().count() == 3).unwrap_or_default()),
+        Ok(text) => Ok(Some(text)
+            .filter(|text| text.ends_with('\n') && text.lines().count() == 3)
+            .unwrap_or_default()),
     }
 }
 
@@ -108,15 +124,24 @@ fn read_owner_file(state_dir: &Path) -> anyhow::Result<String> {
 /// Fails if another process holds the lock, or if the lock file cannot be opened.
 pub async fn lock(state_dir: &Path) -> anyhow::Result<File> {
     let path = state_dir.join(LOCK_FILE);
-    let file = File::options().append(true).create(true).open(&path).with_context(|| format!("open {}", path.display()))?;
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .open(&path)
+        .with_context(|| format!("open {}", path.display()))?;
     for _ in 0..AGENT_LOCK_RETRIES {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             Err(TryLockError::WouldBlock) => tokio::time::sleep(AGENT_LOCK_RETRY_DELAY).await,
-            Err(TryLockError::Error(error)) => return Err(error).with_context(|| format!("lock {}", path.display())),
+            Err(TryLockError::Error(error)) => {
+                return Err(error).with_context(|| format!("lock {}", path.display()));
+            }
         }
     }
-    bail!("{} is in use by another server or agent; use a different --data-dir", state_dir.display())
+    bail!(
+        "{} is in use by another server or agent; use a different --data-dir",
+        state_dir.display()
+    )
 }
 
 /// Checks the log directory, because logs are created with a Pod's first container and removed
@@ -127,7 +152,10 @@ fn has_pods(state_dir: &Path) -> bool {
 
 /// Treats an unreadable directory as non-empty.
 fn has_entries(directory: &Path) -> bool {
-    fs::read_dir(directory).map_or_else(|error| error.kind() != ErrorKind::NotFound, |mut entries| entries.next().is_some())
+    fs::read_dir(directory).map_or_else(
+        |error| error.kind() != ErrorKind::NotFound,
+        |mut entries| entries.next().is_some(),
+    )
 }
 
 #[cfg(test)]
@@ -147,8 +175,11 @@ mod tests {
     #[test]
     fn owner_changes_only_without_pods() {
         let directory = tempfile::tempdir().unwrap();
-        let (state_dir, embedded, cri) = (directory.path(), RuntimeChoice::Embedded, RuntimeChoice::Cri("/s".into()));
-        let try_claim = |node, cluster, runtime| claim(state_dir, &Owner { node, cluster, runtime }).map_err(|error| error.to_string());
+        let (state_dir, embedded, cri) =
+            (directory.path(), RuntimeChoice::Embedded, RuntimeChoice::Cri("/s".into()));
+        let try_claim = |node, cluster, runtime| {
+            claim(state_dir, &Owner { node, cluster, runtime }).map_err(|error| error.to_string())
+        };
         try_claim("a", "1", &cri).unwrap();
         assert_eq!(saved_node_name(state_dir).unwrap(), None);
         try_claim("b", "", &embedded).unwrap();

@@ -59,15 +59,27 @@ impl NodeRuntime {
         lower_oom_score();
         let root = state_dir.join("runtime");
         match choice {
-            RuntimeChoice::Cri(_) if host_image => bail!("--allow-host-image requires the embedded runtime and cannot be used with --runtime cri=..."),
+            RuntimeChoice::Cri(_) if host_image => bail!(
+                "--allow-host-image requires the embedded runtime and cannot be used with \
+                 --runtime cri=..."
+            ),
             RuntimeChoice::Cri(_) if cni.is_some() => {
-                bail!("--cni-conf-dir requires the embedded runtime; with --runtime cri=..., configure CNI in that runtime")
+                bail!(
+                    "--cni-conf-dir requires the embedded runtime; \
+                     with --runtime cri=..., configure CNI in that runtime"
+                )
             }
             RuntimeChoice::Cri(_) if registries != RegistryConfig::default() => {
-                bail!("--hosts-dir, --insecure-registry and --registry-mirror do not apply to --runtime cri=...; configure that runtime")
+                bail!(
+                    "--hosts-dir, --insecure-registry and --registry-mirror do not apply to \
+                     --runtime cri=...; configure that runtime"
+                )
             }
             RuntimeChoice::Cri(_) if !rlimits.is_empty() => {
-                bail!("--default-ulimit requires the embedded runtime; with --runtime cri=..., set the limits on that runtime's service")
+                bail!(
+                    "--default-ulimit requires the embedded runtime; \
+                     with --runtime cri=..., set the limits on that runtime's service"
+                )
             }
             RuntimeChoice::Cri(socket) => {
                 let runtime = CriRuntime::open(socket, &root).await?;
@@ -81,12 +93,19 @@ impl NodeRuntime {
             }
             RuntimeChoice::Embedded => {
                 let shim = rootless::executable_path();
-                let embedded = LinuxRuntime::open(LinuxOptions { root, shim, shim_args: vec!["shim".into()], cni, rlimits })?;
+                let embedded = LinuxRuntime::open(LinuxOptions {
+                    root,
+                    shim,
+                    shim_args: vec!["shim".into()],
+                    cni,
+                    rlimits,
+                })?;
                 let mut images = ImageStore::open(image_dir)?.with_registries(registries);
                 let mount_point = data_dir::host_image(state_dir);
                 // Remove a mount left by an earlier process, since the host image may no longer be
                 // allowed.
-                HostImage::unmount(&mount_point).with_context(|| format!("unmount {}", mount_point.display()))?;
+                HostImage::unmount(&mount_point)
+                    .with_context(|| format!("unmount {}", mount_point.display()))?;
                 if host_image {
                     // Hide the parent too: for `piecework run`, `state_dir` is inside a data
                     // directory that a server may also use.
@@ -95,10 +114,19 @@ impl NodeRuntime {
                         std::fs::canonicalize(image_dir)?,
                         std::fs::canonicalize(image_dir.parent().unwrap_or(image_dir))?,
                     ];
-                    images = images.with_host(HostImage::mount(&mount_point, &private.each_ref().map(PathBuf::as_path))?);
+                    images = images.with_host(HostImage::mount(
+                        &mount_point,
+                        &private.each_ref().map(PathBuf::as_path),
+                    )?);
                 }
                 let host_image = host_image.then_some(mount_point);
-                Ok(NodeRuntime { runtime: embedded.clone(), images: images.into(), embedded: Some(embedded), cri: None, host_image })
+                Ok(NodeRuntime {
+                    runtime: embedded.clone(),
+                    images: images.into(),
+                    embedded: Some(embedded),
+                    cri: None,
+                    host_image,
+                })
             }
         }
     }
@@ -109,10 +137,21 @@ impl NodeRuntime {
     /// # Errors
     ///
     /// Fails if the remaining containers cannot be stopped before the deadline.
-    pub async fn finish_shutdown(&self, shutdown: &HostShutdown, node_data: &Path) -> anyhow::Result<()> {
+    pub async fn finish_shutdown(
+        &self,
+        shutdown: &HostShutdown,
+        node_data: &Path,
+    ) -> anyhow::Result<()> {
         let Some(deadline) = shutdown.deadline() else { return Ok(()) };
         let stop = async {
-            host_shutdown::stop_remaining(&*self.runtime, &self.images, node_data, deadline, SystemClock.now()).await?;
+            host_shutdown::stop_remaining(
+                &*self.runtime,
+                &self.images,
+                node_data,
+                deadline,
+                SystemClock.now(),
+            )
+            .await?;
             if let Some(embedded) = &self.embedded {
                 embedded.stop_sandboxes().await?;
             }
@@ -122,7 +161,9 @@ impl NodeRuntime {
             anyhow::Ok(())
         };
         let stopped = timeout_at(deadline.max(Instant::now()) + SHUTDOWN_OVERRUN, stop).await;
-        stopped.unwrap_or_else(|elapsed| Err(elapsed.into())).context("stop the remaining containers for the host shutdown")
+        stopped
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .context("stop the remaining containers for the host shutdown")
     }
 
     /// Releases the runtime after the agent has exited. Containers keep running.
@@ -138,7 +179,8 @@ impl NodeRuntime {
             cri.close_empty().await?;
         }
         if let Some(mount_point) = self.host_image {
-            HostImage::unmount(&mount_point).with_context(|| format!("unmount {}", mount_point.display()))?;
+            HostImage::unmount(&mount_point)
+                .with_context(|| format!("unmount {}", mount_point.display()))?;
         }
         Ok(())
     }

@@ -25,14 +25,20 @@ impl CrashPoint {
     pub fn from_environment() -> Option<Self> {
         let setting = std::env::var("PIECEWORK_DIES_AFTER_STAGE").ok()?;
         let (count, stage) = setting.split_once(' ')?;
-        Some(CrashPoint { stage: format!("{stage:?}"), remaining: AtomicU32::new(count.parse().ok()?) })
+        Some(CrashPoint {
+            stage: format!("{stage:?}"),
+            remaining: AtomicU32::new(count.parse().ok()?),
+        })
     }
 }
 
 impl<S: Subscriber> Layer<S> for CrashPoint {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         event.record(&mut |field: &Field, value: &dyn Debug| {
-            if field.name() == "stage" && format!("{value:?}") == self.stage && self.remaining.fetch_sub(1, Ordering::Relaxed) == 1 {
+            if field.name() == "stage"
+                && format!("{value:?}") == self.stage
+                && self.remaining.fetch_sub(1, Ordering::Relaxed) == 1
+            {
                 // It does not return.
                 let _ = raise(Signal::SIGKILL);
             }

@@ -16,8 +16,11 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(10);
 const BLOCKING_THREAD_WAKE_INTERVAL: Duration = Duration::from_secs(6);
 
 pub(super) fn build() -> io::Result<Runtime> {
-    let runtime =
-        Builder::new_multi_thread().enable_all().max_blocking_threads(MAX_BLOCKING_THREADS).thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE).build()?;
+    let runtime = Builder::new_multi_thread()
+        .enable_all()
+        .max_blocking_threads(MAX_BLOCKING_THREADS)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
+        .build()?;
     runtime.spawn(async {
         loop {
             drop(tokio::task::spawn_blocking(|| ()));

@@ -2,9 +2,8 @@
 
 use std::io::IsTerminal;
 
-use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
-
 use piecework_telemetry::LogQueue;
+use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
 
 /// Sends log events to `log`. `RUST_LOG` overrides `verbosity`, the number of `-v` flags.
 pub(super) fn init(verbosity: u8, log: LogQueue) {
@@ -15,7 +14,9 @@ pub(super) fn init(verbosity: u8, log: LogQueue) {
         _ => "debug",
     };
     let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default)))
+        .with_env_filter(
+            EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default)),
+        )
         .with_writer(move || log.clone())
         .with_ansi(std::io::stderr().is_terminal())
         .with_target(false)

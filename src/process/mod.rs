@@ -17,9 +17,7 @@ use nix::sys::{
     stat::{Mode, umask},
 };
 use piecework_runtime::rootless::{self, RootlessSession};
-use piecework_telemetry::format_error_chain;
-
-use piecework_telemetry::LogQueue;
+use piecework_telemetry::{LogQueue, format_error_chain};
 
 use crate::data_dir;
 
@@ -110,17 +108,22 @@ impl Process {
     pub fn run(mut self, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
         let code = match executor::build() {
             Ok(runtime) => {
-                let code = runtime.block_on(command).unwrap_or_else(|error| self.report_error(&error));
+                let code =
+                    runtime.block_on(command).unwrap_or_else(|error| self.report_error(&error));
                 // Work that is still blocked on a disk resumes at the next start.
                 runtime.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
                 code
             }
-            Err(error) => self.report_error(&anyhow::Error::new(error).context("cannot start the async runtime")),
+            Err(error) => self
+                .report_error(&anyhow::Error::new(error).context("cannot start the async runtime")),
         };
         if let Some(rootless) = self.rootless
             && let Err(error) = rootless.close()
         {
-            tracing::warn!(%error, "failed to release the rootless namespaces; they remain until the next start");
+            tracing::warn!(
+                %error,
+                "failed to release the rootless namespaces; they remain until the next start"
+            );
         }
         self.log.finish();
         code

@@ -23,12 +23,16 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 ///
 /// Fails if a signal handler cannot be installed.
 pub fn interrupts() -> std::io::Result<impl Stream<Item = ()>> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mut hangup = if ignores_hangup(&status) { None } else { Some(signal(SignalKind::hangup())?) };
+    let mut hangup =
+        if ignores_hangup(&status) { None } else { Some(signal(SignalKind::hangup())?) };
     Ok(stream::poll_fn(move |context| {
         let hung_up = hangup.as_mut().is_some_and(|hangup| hangup.poll_recv(context).is_ready());
-        let received = interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready() | hung_up;
+        let received = interrupt.poll_recv(context).is_ready()
+            | terminate.poll_recv(context).is_ready()
+            | hung_up;
         if !received {
             return Poll::Pending;
         }
@@ -42,7 +46,8 @@ pub fn interrupts() -> std::io::Result<impl Stream<Item = ()>> {
 /// mask is signal n.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & 1 == 1)
 }
 
 /// Returns a flag that is set by the first SIGINT or SIGTERM.
@@ -54,9 +59,11 @@ fn ignores_hangup(status: &str) -> bool {
 ///
 /// Fails if a signal handler cannot be installed.
 pub fn shutdown() -> std::io::Result<watch::Receiver<bool>> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let signals = stream::poll_fn(move |context| {
-        let received = interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready();
+        let received =
+            interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready();
         if received { Poll::Ready(Some(())) } else { Poll::Pending }
     });
     let (sender, receiver) = watch::channel(false);
@@ -66,7 +73,11 @@ pub fn shutdown() -> std::io::Result<watch::Receiver<bool>> {
 
 /// Sets `flag` on the first signal and calls `force_exit` on the second. Keeps the sender alive, so
 /// that receivers see `true` and not a closed channel.
-async fn handle_signals(signals: impl Stream<Item = ()>, flag: watch::Sender<bool>, force_exit: impl FnOnce()) {
+async fn handle_signals(
+    signals: impl Stream<Item = ()>,
+    flag: watch::Sender<bool>,
+    force_exit: impl FnOnce(),
+) {
     let mut signals = pin!(signals);
     signals.next().await;
     let _ = flag.send(true);
@@ -93,15 +104,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn second_signal_forces_exit_after_debounce() {
-        let cases: [(&[u64], (bool, bool)); 4] =
-            [(&[], (false, false)), (&[0], (true, false)), (&[0, 10, 20], (true, false)), (&[0, 10, 5000], (true, true))];
+        let cases: [(&[u64], (bool, bool)); 4] = [
+            (&[], (false, false)),
+            (&[0], (true, false)),
+            (&[0, 10, 20], (true, false)),
+            (&[0, 10, 5000], (true, true)),
+        ];
         for (milliseconds, expected) in cases {
             let (flag, is_set) = watch::channel(false);
             let exited = Cell::new(false);
             let start = Instant::now();
-            let signals = stream::iter(milliseconds).then(|offset| sleep_until(start + Duration::from_millis(*offset))).chain(stream::pending());
-            let _ = timeout(Duration::from_secs(60), handle_signals(signals, flag, || exited.set(true))).await;
-            assert_eq!((*is_set.borrow(), exited.get()), expected, "signals after {milliseconds:?} ms");
+            let signals = stream::iter(milliseconds)
+                .then(|offset| sleep_until(start + Duration::from_millis(*offset)))
+                .chain(stream::pending());
+            let _ = timeout(
+                Duration::from_secs(60),
+                handle_signals(signals, flag, || exited.set(true)),
+            )
+            .await;
+            assert_eq!(
+                (*is_set.borrow(), exited.get()),
+                expected,
+                "signals after {milliseconds:?} ms"
+            );
         }
     }
 
@@ -109,7 +134,10 @@ mod tests {
     fn detects_ignored_sighup() {
         for (status, expected) in [
             ("Name:\tpiecework\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n", true),
-            ("SigBlk:\t0000000000000001\nSigIgn:\t0000000000001000\nSigCgt:\t0000000000000001\n", false),
+            (
+                "SigBlk:\t0000000000000001\nSigIgn:\t0000000000001000\nSigCgt:\t0000000000000001\n",
+                false,
+            ),
             ("", false),
         ] {
             assert_eq!(ignores_hangup(status), expected, "{status}");

@@ -14,19 +14,31 @@ use tokio::{
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub async fn serve(listener: TcpListener, servers: Vec<SocketAddr>, healthy: watch::Receiver<Vec<bool>>) {
+pub async fn serve(
+    listener: TcpListener,
+    servers: Vec<SocketAddr>,
+    healthy: watch::Receiver<Vec<bool>>,
+) {
     for offset in 0.. {
         let Ok((client, _)) = listener.accept().await else { continue };
         tokio::spawn(proxy(client, offset, servers.clone(), healthy.clone()));
     }
 }
 
-async fn proxy(mut client: TcpStream, offset: usize, servers: Vec<SocketAddr>, mut healthy: watch::Receiver<Vec<bool>>) {
+async fn proxy(
+    mut client: TcpStream,
+    offset: usize,
+    servers: Vec<SocketAddr>,
+    mut healthy: watch::Receiver<Vec<bool>>,
+) {
     for index in (offset..offset + servers.len()).map(|index| index % servers.len()) {
         if !healthy.borrow()[index] {
             continue;
         }
-        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(servers[index])).await else { continue };
+        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(servers[index])).await
+        else {
+            continue;
+        };
         tokio::select! {
             biased;
             _ = healthy.wait_for(|healthy| !healthy[index]) => {}

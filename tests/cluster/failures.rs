@@ -36,7 +36,10 @@ pub fn plan(seed: u64) -> Vec<Step> {
     let mut random = Random::new(seed, "failures", 0);
     (0..random.between(2, 3))
         .map(|_| {
-            let (server, agent) = (random.between(0, SERVERS as u64 - 1) as usize, random.between(0, AGENTS as u64 - 1) as usize);
+            let (server, agent) = (
+                random.between(0, SERVERS as u64 - 1) as usize,
+                random.between(0, AGENTS as u64 - 1) as usize,
+            );
             let failure = random.pick(&[
                 Failure::KillServer(server),
                 Failure::PauseServer(server),

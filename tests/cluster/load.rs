@@ -22,20 +22,51 @@ pub struct JobCase {
 
 /// Builds a Job whose Pods sleep briefly and then run `script`.
 fn job(name: &str, spec: Value, restart_policy: &str, script: &str) -> Value {
-    let toleration = |reason: &str| json!({"key": format!("node.kubernetes.io/{reason}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1});
+    let toleration = |reason: &str| {
+        json!({
+            "key": format!("node.kubernetes.io/{reason}"),
+            "operator": "Exists",
+            "effect": "NoExecute",
+            "tolerationSeconds": 1,
+        })
+    };
     let mut job = json!({
-        "apiVersion": "batch/v1", "kind": "Job",
-        "metadata": {"name": name, "annotations": {"piecework.dev/backoff-base": "100ms", "piecework.dev/backoff-cap": "1s"}},
-        "spec": {"backoffLimit": 100, "template": {"spec": {
-            "restartPolicy": restart_policy,
-            "terminationGracePeriodSeconds": 1,
-            "tolerations": [toleration("unreachable"), toleration("not-ready")],
-            "containers": [{
-                "name": "main", "image": "busybox",
-                "command": ["sh", "-c", format!("sleep $(($$ % 2)).$((RANDOM % 10)); {script}")],
-                "env": [{"name": "FAILURES", "valueFrom": {"fieldRef": {"fieldPath": "metadata.annotations['batch.kubernetes.io/job-index-failure-count']"}}}]
-            }]
-        }}}
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {
+            "name": name,
+            "annotations": {
+                "piecework.dev/backoff-base": "100ms",
+                "piecework.dev/backoff-cap": "1s",
+            },
+        },
+        "spec": {
+            "backoffLimit": 100,
+            "template": {
+                "spec": {
+                    "restartPolicy": restart_policy,
+                    "terminationGracePeriodSeconds": 1,
+                    "tolerations": [toleration("unreachable"), toleration("not-ready")],
+                    "containers": [{
+                        "name": "main",
+                        "image": "busybox",
+                        "command": [
+                            "sh",
+                            "-c",
+                            format!("sleep $(($$ % 2)).$((RANDOM % 10)); {script}")
+                        ],
+                        "env": [{
+                            "name": "FAILURES",
+                            "valueFrom": {
+                                "fieldRef": {
+                                    "fieldPath": "metadata.annotations['batch.kubernetes.io/job-index-failure-count']",
+                                },
+                            },
+                        }],
+                    }],
+                },
+            },
+        },
     });
     for (field, value) in spec.as_object().into_iter().flatten() {
         job["spec"][field] = value.clone();
@@ -53,35 +84,68 @@ const DONE: (&str, &str) = ("Complete", "CompletionsReached");
 
 pub fn jobs(seed: u64) -> Vec<JobCase> {
     let mut random = Random::new(seed, "load", 0);
-    let mut size = || (random.between(6, 12) as i64, random.between(2, MAX_PARALLELISM as u64) as i64);
-    let case = |name: &str, manifest, outcome, status| JobCase { name: format!("{name}-{seed}"), manifest, outcome, status };
+    let mut size =
+        || (random.between(6, 12) as i64, random.between(2, MAX_PARALLELISM as u64) as i64);
+    let case = |name: &str, manifest, outcome, status| JobCase {
+        name: format!("{name}-{seed}"),
+        manifest,
+        outcome,
+        status,
+    };
     let name = |name: &str| format!("{name}-{seed}");
 
     let (completions, parallelism) = size();
-    let plain = job(&name("plain"), json!({"completions": completions, "parallelism": parallelism}), "Never", "exit 0");
+    let plain = job(
+        &name("plain"),
+        json!({"completions": completions, "parallelism": parallelism}),
+        "Never",
+        "exit 0",
+    );
     let mut jobs = vec![case("plain", plain, DONE, json!({"succeeded": completions}))];
 
     let (completions, parallelism) = size();
-    let indexed = json!({"completionMode": "Indexed", "completions": completions, "parallelism": parallelism});
+    let indexed = json!({
+        "completionMode": "Indexed",
+        "completions": completions,
+        "parallelism": parallelism,
+    });
     let all = format!("0-{}", completions - 1);
     let manifest = job(&name("indexed"), indexed.clone(), "OnFailure", "exit 0");
-    jobs.push(case("indexed", manifest, DONE, json!({"succeeded": completions, "completedIndexes": all})));
+    jobs.push(case(
+        "indexed",
+        manifest,
+        DONE,
+        json!({"succeeded": completions, "completedIndexes": all}),
+    ));
 
     // Each index fails once. Node failures are not counted.
     let mut spec = indexed.clone();
     spec["backoffLimitPerIndex"] = json!(1);
-    spec["podFailurePolicy"] = policy(json!({"action": "Count", "onExitCodes": {"operator": "In", "values": [3]}}));
+    spec["podFailurePolicy"] =
+        policy(json!({"action": "Count", "onExitCodes": {"operator": "In", "values": [3]}}));
     let manifest = job(&name("again"), spec.clone(), "Never", "[ \"$FAILURES\" = 1 ] || exit 3");
-    jobs.push(case("again", manifest, DONE, json!({"succeeded": completions, "completedIndexes": all, "failedIndexes": ""})));
+    jobs.push(case(
+        "again",
+        manifest,
+        DONE,
+        json!({"succeeded": completions, "completedIndexes": all, "failedIndexes": ""}),
+    ));
 
     // One index always fails.
-    let manifest = job(&name("one-fails"), spec, "Never", "[ $JOB_COMPLETION_INDEX != 2 ] || exit 3");
+    let manifest =
+        job(&name("one-fails"), spec, "Never", "[ $JOB_COMPLETION_INDEX != 2 ] || exit 3");
     let rest = format!("0,1,3-{}", completions - 1);
-    jobs.push(case("one-fails", manifest, ("Failed", "FailedIndexes"), json!({"completedIndexes": rest, "failedIndexes": "2"})));
+    jobs.push(case(
+        "one-fails",
+        manifest,
+        ("Failed", "FailedIndexes"),
+        json!({"completedIndexes": rest, "failedIndexes": "2"}),
+    ));
 
     // One exit code fails the whole Job.
     let mut spec = indexed;
-    spec["podFailurePolicy"] = policy(json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [7]}}));
+    spec["podFailurePolicy"] =
+        policy(json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [7]}}));
     let manifest = job(&name("refused"), spec, "Never", "[ $JOB_COMPLETION_INDEX != 1 ] || exit 7");
     jobs.push(case("refused", manifest, ("Failed", "PodFailurePolicy"), json!({})));
     jobs
@@ -93,7 +157,10 @@ fn api(client: &Client) -> Api<Job> {
 
 pub async fn create(client: &Client, jobs: &[JobCase]) {
     for job in jobs {
-        api(client).create(&PostParams::default(), &serde_json::from_value(job.manifest.clone()).unwrap()).await.unwrap();
+        api(client)
+            .create(&PostParams::default(), &serde_json::from_value(job.manifest.clone()).unwrap())
+            .await
+            .unwrap();
     }
 }
 
@@ -114,9 +181,17 @@ pub async fn check(client: &Client, jobs: &[JobCase]) -> Result<(), String> {
             .into_iter()
             .flatten()
             .any(|condition| condition["type"] == outcome && condition["reason"] == reason);
-        let has_status = case.status.as_object().into_iter().flatten().all(|(field, value)| status[field] == *value);
+        let has_status = case
+            .status
+            .as_object()
+            .into_iter()
+            .flatten()
+            .all(|(field, value)| status[field] == *value);
         if !has_condition || !has_status {
-            return Err(format!("{} should be {outcome} because of {reason}, with {}: {status}", case.name, case.status));
+            return Err(format!(
+                "{} should be {outcome} because of {reason}, with {}: {status}",
+                case.name, case.status
+            ));
         }
     }
     Ok(())

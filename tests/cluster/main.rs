@@ -43,14 +43,20 @@ fn main() {
     }
     // The schedules share one cluster, so they run serially.
     arguments.test_threads = Some(1);
-    let number = |name: &str, default: u64| std::env::var(name).ok().map_or(default, |text| text.parse().expect("expected a number"));
+    let number = |name: &str, default: u64| {
+        std::env::var(name).ok().map_or(default, |text| text.parse().expect("expected a number"))
+    };
     let first = number("CLUSTER_SEED", 1);
     let cluster = Arc::new(Mutex::new(None));
     let trials = (first..first + number("CLUSTER_SCHEDULES", SCHEDULES))
         .map(|seed| {
             let cluster = cluster.clone();
             let trial = Trial::test(format!("failures of seed {seed}"), move || {
-                cluster.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(TestCluster::new).run_schedule(seed);
+                cluster
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .get_or_insert_with(TestCluster::new)
+                    .run_schedule(seed);
                 Ok(())
             });
             guard(trial, &[Requirement::Root, Requirement::Program("etcd")])
@@ -71,7 +77,11 @@ struct TestCluster {
 
 impl TestCluster {
     fn new() -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
         let (topology, observer) = runtime.block_on(async {
             let mut topology = Topology::new();
             // Start watching before any server writes, so that the auditors see every change.

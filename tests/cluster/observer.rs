@@ -30,7 +30,15 @@ impl Observer {
     pub async fn new(store: Arc<EtcdStore>) -> Self {
         let changes = store.watch("", store.revision().await.unwrap()).await.unwrap();
         let (audit, heartbeat) = (Audit::default(), watch::channel(0).0);
-        Observer { audit, heartbeat, changes, heartbeats: 0, lines: VecDeque::new(), name: String::new(), _store: store }
+        Observer {
+            audit,
+            heartbeat,
+            changes,
+            heartbeats: 0,
+            lines: VecDeque::new(),
+            name: String::new(),
+            _store: store,
+        }
     }
 
     pub fn set_name(&mut self, name: String) {
@@ -46,7 +54,12 @@ impl Observer {
 
     pub fn fail(&self, reason: &str) -> ! {
         let lines: Vec<&str> = self.lines.iter().map(String::as_str).collect();
-        panic!("{}: {reason}\n{}\n{}", self.name, lines.join("\n"), self.audit.summary().join("\n"));
+        panic!(
+            "{}: {reason}\n{}\n{}",
+            self.name,
+            lines.join("\n"),
+            self.audit.summary().join("\n")
+        );
     }
 
     fn fail_on_violation(&self, result: Result<(), Violation>) {
@@ -61,7 +74,8 @@ impl Observer {
             Ok(other) => self.fail(&format!("the watch of etcd ended: {other:?}")),
             Err(_) => self.fail("nothing was written for a minute"),
         };
-        self.heartbeats += changes.iter().filter(|change| change.key.starts_with(LEASES)).count() as u64;
+        self.heartbeats +=
+            changes.iter().filter(|change| change.key.starts_with(LEASES)).count() as u64;
         self.heartbeat.send_replace(self.heartbeats);
         let mut lines = Vec::new();
         let result = self.audit.observe(&changes, &mut |line| lines.push(line));
@@ -100,7 +114,12 @@ impl Observer {
 
     /// Waits until no Job or Pod is left.
     pub async fn wait_until_empty(&mut self) {
-        self.wait_until(|audit| [JOBS, PODS].into_iter().find(|prefix| audit.count(prefix) > 0).map(|prefix| format!("{prefix} is not empty")))
-            .await;
+        self.wait_until(|audit| {
+            [JOBS, PODS]
+                .into_iter()
+                .find(|prefix| audit.count(prefix) > 0)
+                .map(|prefix| format!("{prefix} is not empty"))
+        })
+        .await;
     }
 }

@@ -22,14 +22,21 @@ pub struct RegisterClients(JoinSet<Vec<(u64, Operation)>>);
 
 fn register(seed: u64, number: u64, value: u64) -> (String, ConfigMap) {
     let name = format!("register-{seed}-{number}");
-    let mut object = ConfigMap { data: Some(BTreeMap::from([("value".into(), value.to_string())])), ..ConfigMap::default() };
+    let mut object = ConfigMap {
+        data: Some(BTreeMap::from([("value".into(), value.to_string())])),
+        ..ConfigMap::default()
+    };
     object.metadata.name = Some(name.clone());
     (name, object)
 }
 
 /// Creates the registers and starts the clients. Each performs one operation per heartbeat until
 /// the channel closes.
-pub async fn start_clients(seed: u64, clients: &[Client], heartbeats: &watch::Receiver<u64>) -> RegisterClients {
+pub async fn start_clients(
+    seed: u64,
+    clients: &[Client],
+    heartbeats: &watch::Receiver<u64>,
+) -> RegisterClients {
     let objects: Api<ConfigMap> = Api::default_namespaced(clients[0].clone());
     for number in 0..REGISTERS {
         objects.create(&PostParams::default(), &register(seed, number, 0).1).await.unwrap();
@@ -37,8 +44,12 @@ pub async fn start_clients(seed: u64, clients: &[Client], heartbeats: &watch::Re
     let start = Instant::now();
     let mut workers = JoinSet::new();
     for (number, client) in clients.iter().enumerate() {
-        let worker =
-            Worker { seed, start, objects: Api::default_namespaced(client.clone()), random: Random::new(seed, "client", number as u64) };
+        let worker = Worker {
+            seed,
+            start,
+            objects: Api::default_namespaced(client.clone()),
+            random: Random::new(seed, "client", number as u64),
+        };
         // Two workers per server, so that requests also race within one server.
         for slot in 0..2 {
             workers.spawn(worker.clone().work(number as u64 * 2 + slot, heartbeats.clone()));
@@ -52,9 +63,15 @@ impl RegisterClients {
     pub async fn finish(self) -> Result<(), String> {
         let all: Vec<(u64, Operation)> = self.0.join_all().await.into_iter().flatten().collect();
         for number in 0..REGISTERS {
-            let history: Vec<Operation> = all.iter().filter(|(register, _)| *register == number).map(|(_, operation)| *operation).collect();
-            check(&history).map_err(|reason| format!("register {number} is not linearizable: {reason}"))?;
-            let completed = history.iter().filter(|operation| operation.completed_at.is_some()).count();
+            let history: Vec<Operation> = all
+                .iter()
+                .filter(|(register, _)| *register == number)
+                .map(|(_, operation)| *operation)
+                .collect();
+            check(&history)
+                .map_err(|reason| format!("register {number} is not linearizable: {reason}"))?;
+            let completed =
+                history.iter().filter(|operation| operation.completed_at.is_some()).count();
             if completed < 20 {
                 return Err(format!("only {completed} operations on register {number} completed"));
             }
@@ -72,7 +89,11 @@ struct Worker {
 }
 
 impl Worker {
-    async fn work(mut self, worker: u64, mut heartbeats: watch::Receiver<u64>) -> Vec<(u64, Operation)> {
+    async fn work(
+        mut self,
+        worker: u64,
+        mut heartbeats: watch::Receiver<u64>,
+    ) -> Vec<(u64, Operation)> {
         let mut history = Vec::new();
         let mut random = Random::new(self.random.next(), "worker", worker);
         for iteration in 1.. {
@@ -87,16 +108,26 @@ impl Worker {
             let (name, object) = register(self.seed, number, value);
             let access = match access {
                 // A failed write may still have been applied.
-                Some(write) => match timeout(REQUEST_TIMEOUT, self.objects.replace(&name, &PostParams::default(), &object)).await {
+                Some(write) => match timeout(
+                    REQUEST_TIMEOUT,
+                    self.objects.replace(&name, &PostParams::default(), &object),
+                )
+                .await
+                {
                     Ok(Ok(_)) => Some((write, Some(self.start.elapsed()))),
                     _ => Some((write, None)),
                 },
                 None => match timeout(REQUEST_TIMEOUT, self.objects.get(&name)).await {
-                    Ok(Ok(config_map)) => Some((Access::Read(config_map.data.unwrap()["value"].parse().unwrap()), Some(self.start.elapsed()))),
+                    Ok(Ok(config_map)) => Some((
+                        Access::Read(config_map.data.unwrap()["value"].parse().unwrap()),
+                        Some(self.start.elapsed()),
+                    )),
                     _ => None,
                 },
             };
-            history.extend(access.map(|(access, completed_at)| (number, Operation { access, sent_at, completed_at })));
+            history.extend(access.map(|(access, completed_at)| {
+                (number, Operation { access, sent_at, completed_at })
+            }));
         }
         history
     }

@@ -25,7 +25,7 @@ use crate::{
     etcd_fixture::{MemberTls, arguments},
     failures::Failure,
     fixture::PIECEWORK,
-    network::{TestHost, SWITCH, create_token, within_a_minute},
+    network::{SWITCH, TestHost, create_token, within_a_minute},
 };
 
 pub const SERVERS: usize = 3;
@@ -58,19 +58,29 @@ impl Topology {
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let root = directory.path();
         let (tls, flags) = certificates(root, &["10.77.0.1", "10.77.0.2", "10.77.0.3"]);
-        let mut servers: Vec<ControlPlaneHost> = (1..=SERVERS).map(|number| ControlPlaneHost::new(root, number, &tls, &flags)).collect();
+        let mut servers: Vec<ControlPlaneHost> =
+            (1..=SERVERS).map(|number| ControlPlaneHost::new(root, number, &tls, &flags)).collect();
         for control_plane in &mut servers {
             control_plane.start_member();
         }
-        let agents = (1..=AGENTS).map(|number| TestHost::start(root, &format!("agent{number}"), (SERVERS + number) as u8)).collect();
+        let agents = (1..=AGENTS)
+            .map(|number| {
+                TestHost::start(root, &format!("agent{number}"), (SERVERS + number) as u8)
+            })
+            .collect();
         Topology { servers, agents, healthy: watch::Sender::new(vec![true; SERVERS]), directory }
     }
 
     /// Opens a direct connection to the store.
     pub async fn store(&self) -> Arc<EtcdStore> {
         let read = |name: &str| fs::read_to_string(self.directory.path().join(name)).unwrap();
-        let tls = EtcdTls { ca: Some(read("ca.crt")), client: Some((read("client.crt"), read("client.key"))) };
-        EtcdStore::open(EtcdOptions { tls, ..EtcdOptions::new(etcd_urls(), "observer".into()) }).await.unwrap()
+        let tls = EtcdTls {
+            ca: Some(read("ca.crt")),
+            client: Some((read("client.crt"), read("client.key"))),
+        };
+        EtcdStore::open(EtcdOptions { tls, ..EtcdOptions::new(etcd_urls(), "observer".into()) })
+            .await
+            .unwrap()
     }
 
     /// Starts the servers, the load balancer and the agents.
@@ -78,7 +88,8 @@ impl Topology {
         for control_plane in &mut self.servers {
             control_plane.start_server();
         }
-        let addresses: Vec<SocketAddr> = (1..=SERVERS).map(|number| format!("10.77.0.{number}:6443").parse().unwrap()).collect();
+        let addresses: Vec<SocketAddr> =
+            (1..=SERVERS).map(|number| format!("10.77.0.{number}:6443").parse().unwrap()).collect();
         let listener = TcpListener::bind(format!("{SWITCH}:6443")).await.unwrap();
         tokio::spawn(balancer::serve(listener, addresses, self.healthy.subscribe()));
         let (token, hash) = create_token(self.directory.path(), &self.servers[0].host.data);
@@ -91,8 +102,14 @@ impl Topology {
     pub async fn clients(&self) -> Vec<Client> {
         let mut clients = Vec::new();
         for control_plane in &self.servers {
-            let kubeconfig = Kubeconfig::read_from(control_plane.host.data.join("kubeconfig")).unwrap();
-            clients.push(Client::try_from(Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap()).unwrap());
+            let kubeconfig =
+                Kubeconfig::read_from(control_plane.host.data.join("kubeconfig")).unwrap();
+            clients.push(
+                Client::try_from(
+                    Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap(),
+                )
+                .unwrap(),
+            );
         }
         clients
     }
@@ -163,12 +180,21 @@ impl ControlPlaneHost {
     fn new(directory: &Path, number: usize, tls: &MemberTls, etcd_flags: &[String]) -> Self {
         let host = TestHost::bare(directory, &format!("server{number}"), number as u8);
         let peer = |number: usize| format!("http://10.77.0.{number}:2380");
-        let cluster: Vec<String> = (1..=SERVERS).map(|number| format!("m{number}={}", peer(number))).collect();
+        let cluster: Vec<String> =
+            (1..=SERVERS).map(|number| format!("m{number}={}", peer(number))).collect();
         let data = host.data.join("etcd");
-        let member_arguments =
-            arguments(&format!("m{number}"), &data, &etcd_urls()[number - 1], &peer(number), &cluster.join(","), Some(tls));
+        let member_arguments = arguments(
+            &format!("m{number}"),
+            &data,
+            &etcd_urls()[number - 1],
+            &peer(number),
+            &cluster.join(","),
+            Some(tls),
+        );
         let mut server_arguments: Vec<String> =
-            ["server", "--no-agent", "--node-monitor-grace-period=10s", "--node-monitor-period=1s"].map(str::to_owned).into();
+            ["server", "--no-agent", "--node-monitor-grace-period=10s", "--node-monitor-period=1s"]
+                .map(str::to_owned)
+                .into();
         server_arguments.push(format!("--listen={}:6443", host.address));
         server_arguments.push(format!("--tls-san={SWITCH}"));
         server_arguments.push(format!("--store=etcd={}", etcd_urls().join(",")));
@@ -182,7 +208,11 @@ impl ControlPlaneHost {
     }
 
     fn start_member(&mut self) {
-        let log = fs::OpenOptions::new().create(true).append(true).open(self.host.data.join("etcd.log")).unwrap();
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.host.data.join("etcd.log"))
+            .unwrap();
         let mut command = self.host.command("etcd");
         command.args(&self.member_arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         self.member = Some(command.spawn().expect("etcd is not installed: run scripts/setup test"));
@@ -192,7 +222,13 @@ impl ControlPlaneHost {
     fn start_server(&mut self) {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
         let mut command = self.host.command(PIECEWORK);
-        let mut server = command.args(&self.server_arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn().unwrap();
+        let mut server = command
+            .args(&self.server_arguments)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log)
+            .spawn()
+            .unwrap();
         let mut output = BufReader::new(server.stdout.take().unwrap());
         self.server = Some(server);
         let first_line = within_a_minute(move || {
@@ -201,7 +237,12 @@ impl ControlPlaneHost {
             line
         });
         let first_line = first_line.unwrap_or_default();
-        assert!(first_line.starts_with("ready: "), "{} printed {first_line:?}: {}", self.host.name, fs::read_to_string(self.log_path()).unwrap());
+        assert!(
+            first_line.starts_with("ready: "),
+            "{} printed {first_line:?}: {}",
+            self.host.name,
+            fs::read_to_string(self.log_path()).unwrap()
+        );
     }
 
     fn signal(&self, signal: Signal) {

@@ -1,4 +1,5 @@
-//! Private registries on another host: plain HTTP, a self-signed certificate and a credential helper.
+//! Private registries on another host: plain HTTP, a self-signed certificate and a credential
+//! helper.
 
 use std::{
     fs,
@@ -9,7 +10,7 @@ use std::{
 
 use crate::{
     fixture::{Kubectl, PIECEWORK, Server, busybox_layout, job, newest_kubectl, text},
-    network::{TestHost, SWITCH, enter_own_network, create_token},
+    network::{SWITCH, TestHost, create_token, enter_own_network},
 };
 
 /// Creates a certificate, the user `robot` with the password `secret`, and credential helpers.
@@ -49,14 +50,29 @@ impl Registry {
         let config = directory.join(format!("{port}.yml"));
         fs::write(
             &config,
-            format!("version: 0.1\nstorage: {{filesystem: {{rootdirectory: blobs}}}}\nhttp:\n  addr: 0.0.0.0:{port}\n{options}"),
+            format!(
+                "version: 0.1\nstorage: {{filesystem: {{rootdirectory: blobs}}}}\nhttp:\n  \
+                 addr: 0.0.0.0:{port}\n{options}"
+            ),
         )
         .unwrap();
         let mut command = Command::new("docker-registry");
-        let mut registry =
-            Self(command.arg("serve").arg(config).current_dir(directory).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
-        let mut log = BufReader::new(registry.0.stderr.take().unwrap()).lines().map_while(Result::ok);
-        assert!(log.any(|line| line.contains("listening on")), "the registry on port {port} did not start");
+        let mut registry = Self(
+            command
+                .arg("serve")
+                .arg(config)
+                .current_dir(directory)
+                .stdout(Stdio::null())
+                .stderr(Stdio::piped())
+                .spawn()
+                .unwrap(),
+        );
+        let mut log =
+            BufReader::new(registry.0.stderr.take().unwrap()).lines().map_while(Result::ok);
+        assert!(
+            log.any(|line| line.contains("listening on")),
+            "the registry on port {port} did not start"
+        );
         std::thread::spawn(move || log.for_each(drop));
         registry
     }
@@ -103,7 +119,12 @@ fn run_script(directory: &Path, script: &str) {
 /// Runs `command` in `directory`, which also holds its Docker configuration and helpers.
 fn configure(mut command: Command, directory: &Path) -> Command {
     let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
-    command.current_dir(directory).env("PATH", path).env("DOCKER_CONFIG", directory).env("NO_PROXY", "*").stdin(Stdio::null());
+    command
+        .current_dir(directory)
+        .env("PATH", path)
+        .env("DOCKER_CONFIG", directory)
+        .env("NO_PROXY", "*")
+        .stdin(Stdio::null());
     command
 }
 
@@ -115,16 +136,28 @@ fn check_image_pull(directory: &Path) {
     const PULLED: &str = "tool:1 pulled";
     let check = |environment: &[(&str, &str)], arguments: &str, expected: &str| {
         let mut command = configure(Command::new(PIECEWORK), directory);
-        command.args(["image", "pull", "--data-dir", "data"]).args(arguments.replace("HOST", SWITCH).split(' '));
+        command
+            .args(["image", "pull", "--data-dir", "data"])
+            .args(arguments.replace("HOST", SWITCH).split(' '));
         let output = command.envs(environment.iter().copied()).output().unwrap();
         let printed = text(&output).replace(SWITCH, "HOST");
-        assert!(printed.contains(expected) && !printed.contains("hunter2"), "{arguments}: {printed}");
+        assert!(
+            printed.contains(expected) && !printed.contains("hunter2"),
+            "{arguments}: {printed}"
+        );
         assert_eq!(output.status.success(), expected == PULLED, "{arguments}: {printed}");
     };
     check(&[("SSL_CERT_FILE", "self.crt")], "HOST:5001/tool:1", PULLED);
-    check(&[("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "/nonexistent")], "HOST:5000/tool:1 --hosts-dir certs.d", PULLED);
+    check(
+        &[("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "/nonexistent")],
+        "HOST:5000/tool:1 --hosts-dir certs.d",
+        PULLED,
+    );
     for (arguments, expected) in [
-        ("HOST:5000/tool:1", "does not speak TLS; to allow plain HTTP, pass --insecure-registry HOST:5000"),
+        (
+            "HOST:5000/tool:1",
+            "does not speak TLS; to allow plain HTTP, pass --insecure-registry HOST:5000",
+        ),
         ("HOST:5000/tool:1 --insecure-registry HOST:5001", "does not speak TLS"),
         ("HOST:5000/tool:1 --insecure-registry HOST:5000", PULLED),
         ("HOST:5000/tool:1 --hosts-dir absent", "No such file"),
@@ -152,7 +185,8 @@ fn check_image_pull(directory: &Path) {
 }
 
 fn job_from(name: &str, port: u16) -> String {
-    job(name, "", "Never", "true").replace("image: busybox", &format!("image: {SWITCH}:{port}/tool:1"))
+    job(name, "", "Never", "true")
+        .replace("image: busybox", &format!("image: {SWITCH}:{port}/tool:1"))
 }
 
 fn check_run_and_server(directory: &Path) {
@@ -162,20 +196,37 @@ fn check_run_and_server(directory: &Path) {
     let manifest = directory.join("job.yaml");
     fs::write(&manifest, job_from("plain", 5000)).unwrap();
     let mut command = configure(node.command("timeout"), directory);
-    let output = command.args(["120", PIECEWORK, "run", &insecure]).arg(manifest).arg("--data-dir").arg(&node.data).output().unwrap();
+    let output = command
+        .args(["120", PIECEWORK, "run", &insecure])
+        .arg(manifest)
+        .arg("--data-dir")
+        .arg(&node.data)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{}", text(&output));
 
     let mut command = configure(node.command(PIECEWORK), directory);
     command.arg("server");
-    let server = Server::launch(command, &node.data, &format!("{}:6443", node.address), &[&insecure]);
+    let server =
+        Server::launch(command, &node.data, &format!("{}:6443", node.address), &[&insecure]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     // A credential helper is ignored in a Secret but used in the node's configuration.
     let config = r#"{"auths": {}, "credsStore": "sample"}"#;
     let literal = format!("--from-literal=.dockerconfigjson={config}");
-    kubectl.ok(&["create", "secret", "generic", "pull", "--type=kubernetes.io/dockerconfigjson", &literal]);
+    kubectl.ok(&[
+        "create",
+        "secret",
+        "generic",
+        "pull",
+        "--type=kubernetes.io/dockerconfigjson",
+        &literal,
+    ]);
     kubectl.apply(&(job_from("secret", 5003) + "      imagePullSecrets: [{name: pull}]\n"));
-    let denied = kubectl
-        .watch_until(&["pods"], "{.status.containerStatuses[*].state.waiting.message}", |message| message.contains("access is denied"));
+    let denied = kubectl.watch_until(
+        &["pods"],
+        "{.status.containerStatuses[*].state.waiting.message}",
+        |message| message.contains("access is denied"),
+    );
     assert!(denied.is_some(), "{}", server.log());
     write_docker_config(directory, config);
     kubectl.apply(&job_from("node", 5003));
@@ -184,9 +235,15 @@ fn check_run_and_server(directory: &Path) {
 
 fn check_agent(directory: &Path) {
     let mut node = TestHost::bare(directory, "worker", 2);
-    let server = Server::start_at(&directory.join("server"), &format!("{SWITCH}:6443"), &["--no-agent"]);
+    let server =
+        Server::start_at(&directory.join("server"), &format!("{SWITCH}:6443"), &["--no-agent"]);
     let (token, _) = create_token(directory, &server.data);
-    node.start_agent(&["--token-file", token.to_str().unwrap(), "--hosts-dir", directory.join("certs.d").to_str().unwrap()]);
+    node.start_agent(&[
+        "--token-file",
+        token.to_str().unwrap(),
+        "--hosts-dir",
+        directory.join("certs.d").to_str().unwrap(),
+    ]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.apply(&job_from("tls", 5001));
     kubectl.wait("condition=complete", "job/tls");

@@ -33,16 +33,30 @@ fn fields_without_effect(k: &Kubectl) {
     let output = k.with_manifest(&["create", "-f", "-"], &read_case("inert-fields"));
     let messages = text(&output);
     assert!(output.status.success(), "{messages}");
-    for field in ["appArmorProfile", "seLinuxOptions", "NET_BIND", "loadBalancerSourceRanges", "externalName"] {
-        assert!(messages.lines().any(|line| line.contains("Warning: ") && line.contains(field)), "{field}: {messages}");
+    for field in [
+        "appArmorProfile",
+        "seLinuxOptions",
+        "NET_BIND",
+        "loadBalancerSourceRanges",
+        "externalName",
+    ] {
+        assert!(
+            messages.lines().any(|line| line.contains("Warning: ") && line.contains(field)),
+            "{field}: {messages}"
+        );
     }
     k.wait("condition=complete", "job/inert-fields");
 }
 
 fn env_files(k: &Kubectl) {
-    let invalid = read_case("env-file").replace("emptyDir: {}", "hostPath: {path: /etc}").replace("path: absent", "path: ../up");
+    let invalid = read_case("env-file")
+        .replace("emptyDir: {}", "hostPath: {path: /etc}")
+        .replace("path: absent", "path: ../up");
     let errors = text(&k.with_manifest(&["create", "-f", "-"], &invalid));
-    assert!(errors.contains("must name an emptyDir volume") && errors.contains("must not contain '..'"), "{errors}");
+    assert!(
+        errors.contains("must name an emptyDir volume") && errors.contains("must not contain '..'"),
+        "{errors}"
+    );
     complete(k, "env-file");
 }
 
@@ -95,7 +109,8 @@ fn host_network(k: &Kubectl) {
         let port = endpoint.local_addr().unwrap().port();
         k.apply(&format!(
             "apiVersion: v1\nkind: Endpoints\nmetadata: {{name: udp}}\n\
-             subsets: [{{addresses: [{{ip: 192.0.2.2}}], ports: [{{port: {port}, protocol: UDP}}]}}]\n"
+             subsets: [{{addresses: [{{ip: 192.0.2.2}}], ports: [{{port: {port}, protocol: \
+             UDP}}]}}]\n"
         ));
         endpoint.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         let arrived = (0..600).any(|_| {

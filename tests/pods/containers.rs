@@ -6,16 +6,24 @@ use std::{fs, process::Command};
 use crate::fixture::{self, Kubectl, PIECEWORK, Server, newest_kubectl, text};
 
 fn case(name: &str) -> String {
-    fs::read_to_string(fixture::repository().join(format!("tests/cases/containers/{name}.yaml"))).unwrap()
+    fs::read_to_string(fixture::repository().join(format!("tests/cases/containers/{name}.yaml")))
+        .unwrap()
 }
 
 /// Waits until a Job ends with `expected`, and returns the log of its container `main`.
 fn finish(k: &Kubectl, name: &str, expected: &str) -> String {
     let selector = format!("--field-selector=metadata.name={name}");
     let is_final = |types: &str| types.contains("Complete") || types.contains("Failed");
-    let conditions = k.watch_until(&["jobs", &selector], "{.status.conditions[*].type}", is_final).unwrap_or_default();
+    let conditions = k
+        .watch_until(&["jobs", &selector], "{.status.conditions[*].type}", is_final)
+        .unwrap_or_default();
     let log = k.output(&["logs", &format!("job/{name}"), "-c", "main"]);
-    assert!(conditions.contains(expected), "{name}: {conditions}\n{}\n{}", text(&log), k.ok(&["describe", "pods"]));
+    assert!(
+        conditions.contains(expected),
+        "{name}: {conditions}\n{}\n{}",
+        text(&log),
+        k.ok(&["describe", "pods"])
+    );
     String::from_utf8(log.stdout).unwrap()
 }
 
@@ -53,24 +61,46 @@ pub fn open_files_follow_the_node(k: &Kubectl) {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     fixture::import_busybox(&data);
-    let mut server = Server::start_in(&data, &["--default-ulimit=nofile=1600:1700", "--default-ulimit=stack=4194304"]);
+    let mut server = Server::start_in(
+        &data,
+        &["--default-ulimit=nofile=1600:1700", "--default-ulimit=stack=4194304"],
+    );
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     assert_eq!(complete(&k, "open-files"), "1600\n1700\n1500\n");
     start_idle_job(&k);
-    assert_eq!(k.ok(&["exec", "job/idle", "--", "sh", "-c", "ulimit -n; ulimit -s"]), "1600\n4096\n");
+    assert_eq!(
+        k.ok(&["exec", "job/idle", "--", "sh", "-c", "ulimit -n; ulimit -s"]),
+        "1600\n4096\n"
+    );
     server.stop();
 
     // No kernel grants this.
     let manifest = fixture::repository().join("tests/cases/containers/open-files.yaml");
-    let output =
-        Command::new(PIECEWORK).args(["run", "--default-ulimit=nofile=unlimited", "--data-dir"]).args([data, manifest]).output().unwrap();
-    assert!(!output.status.success() && text(&output).contains("--default-ulimit nofile exceeds"), "{}", text(&output));
+    let output = Command::new(PIECEWORK)
+        .args(["run", "--default-ulimit=nofile=unlimited", "--data-dir"])
+        .args([data, manifest])
+        .output()
+        .unwrap();
+    assert!(
+        !output.status.success() && text(&output).contains("--default-ulimit nofile exceeds"),
+        "{}",
+        text(&output)
+    );
 }
 
 pub fn an_oom_kill_ends_the_container(k: &Kubectl) {
     k.apply(&case("child-out-of-memory"));
     start_idle_job(k);
-    k.fails(&["exec", "job/idle", "--", "dd", "if=/dev/zero", "of=/dev/null", "bs=100M", "count=1"]);
+    k.fails(&[
+        "exec",
+        "job/idle",
+        "--",
+        "dd",
+        "if=/dev/zero",
+        "of=/dev/null",
+        "bs=100M",
+        "count=1",
+    ]);
     for name in ["child-out-of-memory", "idle"] {
         assert!(!finish(k, name, "Failed").contains("published"));
         let pod = crate::pod(k, name);

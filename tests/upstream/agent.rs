@@ -61,16 +61,31 @@ fn run() {
 
 fn wait_until_not_ready(k: &Kubectl, node: &str, reason: &str) {
     let selector = format!("--field-selector=metadata.name={node}");
-    let condition = k.watch_until(&["nodes", &selector], &format!("{{{READY}.status}} {{{READY}.message}}"), |condition| {
-        !condition.starts_with("False") || condition.contains(reason)
-    });
-    assert!(condition.as_ref().is_some_and(|condition| condition.starts_with("False")), "expected {reason:?}, got {condition:?}");
+    let condition = k.watch_until(
+        &["nodes", &selector],
+        &format!("{{{READY}.status}} {{{READY}.message}}"),
+        |condition| !condition.starts_with("False") || condition.contains(reason),
+    );
+    assert!(
+        condition.as_ref().is_some_and(|condition| condition.starts_with("False")),
+        "expected {reason:?}, got {condition:?}"
+    );
 }
 
 fn becomes_ready_only_with_the_role(k: &Kubectl) {
-    wait_until_not_ready(k, "worker", "list endpointslices; apply piecework's deploy/agent/rbac.yaml");
+    wait_until_not_ready(
+        k,
+        "worker",
+        "list endpointslices; apply piecework's deploy/agent/rbac.yaml",
+    );
     k.ok(&["create", "clusterrole", "piecework-agent", "--verb=list", "--resource=endpointslices"]);
-    k.ok(&["create", "clusterrolebinding", "piecework-agent", "--clusterrole=piecework-agent", "--group=system:nodes"]);
+    k.ok(&[
+        "create",
+        "clusterrolebinding",
+        "piecework-agent",
+        "--clusterrole=piecework-agent",
+        "--group=system:nodes",
+    ]);
     wait_until_not_ready(k, "worker", "list nodes");
     assert_eq!(k.jsonpath(&["pods"], "{.items[*].spec.nodeName}"), "");
     // Overwrites the partial role and its binding.
@@ -81,27 +96,57 @@ fn becomes_ready_only_with_the_role(k: &Kubectl) {
 
 fn serves_exec_and_services(k: &Kubectl) {
     let server = "echo started; echo hello > /index.html; exec httpd -f -h /";
-    k.ok(&["run", "web", "--image=busybox", "--image-pull-policy=Never", "--port=80", "--expose", "--command", "--", "sh", "-c", server]);
+    k.ok(&[
+        "run",
+        "web",
+        "--image=busybox",
+        "--image-pull-policy=Never",
+        "--port=80",
+        "--expose",
+        "--command",
+        "--",
+        "sh",
+        "-c",
+        server,
+    ]);
     k.wait("condition=Ready", "pod/web");
     // The EndpointSlice reaches the agent some time after the Pod is ready.
-    let client = "until timeout 5 wget -qO- http://web; do :; done; echo $KUBERNETES_SERVICE_HOST; exit 7";
+    let client =
+        "until timeout 5 wget -qO- http://web; do :; done; echo $KUBERNETES_SERVICE_HOST; exit 7";
     for websockets in ["true", "false"] {
         let mut exec = k.command(&["exec", "web", "--", "timeout", "120", "sh", "-c", client]);
         let output = exec.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websockets).output().unwrap();
-        assert!(output.status.code() == Some(7) && output.stdout == b"hello\n10.128.0.1\n", "{}", text(&output));
+        assert!(
+            output.status.code() == Some(7) && output.stdout == b"hello\n10.128.0.1\n",
+            "{}",
+            text(&output)
+        );
     }
 }
 
 /// Calls the agent's port directly, with a client certificate from the cluster's CA.
 fn authorizes_callers(cluster: &ControlPlane, worker: &TestHost) {
     const LOGS: &str = "/containerLogs/default/web/web";
-    const STREAMS: [&str; 3] =
-        ["/exec/default/web/web?command=id&output=1", "/attach/default/web/web?output=1", "/portForward/default/web"];
+    const STREAMS: [&str; 3] = [
+        "/exec/default/web/web?command=id&output=1",
+        "/attach/default/web/web?output=1",
+        "/portForward/default/web",
+    ];
     let (k, ann) = (&cluster.kubectl, cluster.create_user("ann"));
-    let get = |path: &str| text(&ann.output(&["get", "--raw", path, &format!("--server=https://{}:10250", worker.address)]));
+    let get = |path: &str| {
+        text(&ann.output(&[
+            "get",
+            "--raw",
+            path,
+            &format!("--server=https://{}:10250", worker.address),
+        ]))
+    };
     let assert_forbidden = |path: &str| {
         let response = get(path);
-        assert!(response.contains("(Forbidden)") && response.contains("nodes/proxy"), "{path}: {response}");
+        assert!(
+            response.contains("(Forbidden)") && response.contains("nodes/proxy"),
+            "{path}: {response}"
+        );
     };
     // Neither a new certificate in the agent nor kube-apiserver's RBAC cache can be watched.
     let retry_until = |expected: &str| {
@@ -113,13 +158,29 @@ fn authorizes_callers(cluster: &ControlPlane, worker: &TestHost) {
 
     // Unlike kube-apiserver, this client verifies the agent's certificate.
     assert!(get(LOGS).contains("unknown authority"));
-    let request = k.jsonpath(&["csr", "--field-selector=spec.signerName=kubernetes.io/kubelet-serving"], "{.items[0].metadata.name}");
+    let request = k.jsonpath(
+        &["csr", "--field-selector=spec.signerName=kubernetes.io/kubelet-serving"],
+        "{.items[0].metadata.name}",
+    );
     k.ok(&["certificate", "approve", &request]);
     retry_until("(Forbidden)");
     [LOGS, "/healthz", "/unknown"].into_iter().chain(STREAMS).for_each(assert_forbidden);
 
-    k.ok(&["create", "clusterrole", "read-worker", "--verb=get", "--resource=nodes/proxy", "--resource-name=worker"]);
-    k.ok(&["create", "clusterrolebinding", "read-worker", "--clusterrole=read-worker", "--user=ann"]);
+    k.ok(&[
+        "create",
+        "clusterrole",
+        "read-worker",
+        "--verb=get",
+        "--resource=nodes/proxy",
+        "--resource-name=worker",
+    ]);
+    k.ok(&[
+        "create",
+        "clusterrolebinding",
+        "read-worker",
+        "--clusterrole=read-worker",
+        "--user=ann",
+    ]);
     retry_until("stdout: started");
     STREAMS.into_iter().for_each(assert_forbidden);
     k.ok(&["delete", "clusterrolebinding", "read-worker"]);

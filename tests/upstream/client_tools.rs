@@ -33,8 +33,18 @@ pub fn trials() -> [Trial; 4] {
 /// This kubectl requests the lists as protobuf.
 fn dump_cluster(server: &Server, kubectl: &Kubectl) {
     let dump = server.data.with_file_name("dump");
-    kubectl.ok(&["cluster-info", "dump", "--all-namespaces", "--output-directory", dump.to_str().unwrap()]);
-    for (file, expected) in [("deployments", "DeploymentList"), ("daemonsets", "DaemonSetList"), ("services", "\"kubernetes\"")] {
+    kubectl.ok(&[
+        "cluster-info",
+        "dump",
+        "--all-namespaces",
+        "--output-directory",
+        dump.to_str().unwrap(),
+    ]);
+    for (file, expected) in [
+        ("deployments", "DeploymentList"),
+        ("daemonsets", "DaemonSetList"),
+        ("services", "\"kubernetes\""),
+    ] {
         let list = fs::read_to_string(dump.join(format!("default/{file}.json"))).unwrap();
         assert!(list.contains(expected), "{list}");
     }
@@ -50,7 +60,10 @@ fn uninstall_failed_release(server: &Server, kubectl: &Kubectl) {
     kubectl.ok(&["create", "rolebinding", "deployer", "--clusterrole=edit", "--user=deployer"]);
     let user = "--kube-as-user=deployer";
     for mode in ["--server-side=true", "--server-side=false"] {
-        assert_deployment_rejected(&run_helm(server, &["install", "demo", ".", "--set=web=true", mode, user]));
+        assert_deployment_rejected(&run_helm(
+            server,
+            &["install", "demo", ".", "--set=web=true", mode, user],
+        ));
         assert_eq!(kubectl.jsonpath(&["secrets"], "{.items[*].metadata.labels.status}"), "failed");
         assert_success(&run_helm(server, &["uninstall", "demo", "--wait", user]));
         assert_eq!(kubectl.ok(&["get", "jobs,secrets", "--output=name"]), "");
@@ -61,13 +74,18 @@ fn roll_back_failed_upgrade(server: &Server, kubectl: &Kubectl) {
     assert_success(&run_helm(server, &["install", "demo", "."]));
     assert_deployment_rejected(&run_helm(server, &["upgrade", "demo", ".", "--set=web=true"]));
     assert_success(&run_helm(server, &["rollback", "demo", "1"]));
-    assert_eq!(kubectl.jsonpath(&["secret/sh.helm.release.v1.demo.v3"], "{.metadata.labels.status}"), "deployed");
+    assert_eq!(
+        kubectl.jsonpath(&["secret/sh.helm.release.v1.demo.v3"], "{.metadata.labels.status}"),
+        "deployed"
+    );
 }
 
 /// Runs Helm in the directory of the test chart.
 fn run_helm(server: &Server, arguments: &[&str]) -> Output {
     let mut helm = Command::new(program("helm"));
-    helm.env_clear().env("HOME", server.data.with_file_name("home")).env("KUBECONFIG", server.kubeconfig());
+    helm.env_clear()
+        .env("HOME", server.data.with_file_name("home"))
+        .env("KUBECONFIG", server.kubeconfig());
     helm.current_dir(repository().join("tests/cases/helm-chart")).args(arguments).output().unwrap()
 }
 

@@ -21,7 +21,11 @@ const MANAGER: &str = "kube-controller-manager";
 pub fn trials() -> [Trial; 2] {
     [
         guard(
-            Trial::test("control plane: Kubernetes' scheduler and controllers complete an Indexed Job on our server", run_indexed_job),
+            Trial::test(
+                "control plane: Kubernetes' scheduler and controllers complete an Indexed Job on \
+                 our server",
+                run_indexed_job,
+            ),
             &[Requirement::Root],
         ),
         Trial::test("control plane: default roles match those of Kubernetes", compare_roles),
@@ -32,19 +36,32 @@ fn run_indexed_job() -> Result<(), Failed> {
     let directory = tempfile::tempdir()?;
     let (data, audit_log) = (directory.path().join("data"), directory.path().join("audit.log"));
     fixture::import_busybox(&data);
-    let mut server = Server::start_in(&data, &["--no-controllers", "--audit-log", audit_log.to_str().unwrap()]);
+    let mut server =
+        Server::start_in(&data, &["--no-controllers", "--audit-log", audit_log.to_str().unwrap()]);
     // By default kube-controller-manager creates this directory below /usr.
-    let plugins = format!("--flex-volume-plugin-dir={}", directory.path().join("plugins").display());
+    let plugins =
+        format!("--flex-volume-plugin-dir={}", directory.path().join("plugins").display());
     let components = [
         start_component(SCHEDULER, &data, &[]),
-        start_component(MANAGER, &data, &["--use-service-account-credentials", "--controllers=*,bootstrapsigner,tokencleaner", &plugins]),
+        start_component(
+            MANAGER,
+            &data,
+            &[
+                "--use-service-account-credentials",
+                "--controllers=*,bootstrapsigner,tokencleaner",
+                &plugins,
+            ],
+        ),
     ];
 
     let kubectl = Kubectl::new(&program("kubectl"), &server, "mixed");
     let spec = "  completionMode: Indexed\n  completions: 3\n  parallelism: 3\n";
     kubectl.apply(&fixture::job("indexed", spec, "Never", "echo $JOB_COMPLETION_INDEX"));
     kubectl.wait("condition=Complete", "job/indexed");
-    assert_eq!(kubectl.jsonpath(&["job/indexed"], "{.status.completedIndexes} {.status.succeeded}"), "0-2 3");
+    assert_eq!(
+        kubectl.jsonpath(&["job/indexed"], "{.status.completedIndexes} {.status.succeeded}"),
+        "0-2 3"
+    );
     let logs = kubectl.ok(&["logs", "--selector=job-name=indexed"]);
     assert_eq!(logs.lines().collect::<BTreeSet<_>>(), BTreeSet::from(["0", "1", "2"]));
     // Returns only after Kubernetes' garbage collector has deleted the Pods.
@@ -61,13 +78,17 @@ fn run_indexed_job() -> Result<(), Failed> {
 
 /// Starts a component as the user `system:NAME`.
 fn start_component(name: &str, data: &Path, extra_flags: &[&str]) -> Process {
-    let output =
-        Command::new(PIECEWORK).args(["kubeconfig", "--user", &format!("system:{name}"), "--data-dir"]).arg(data).output().unwrap();
+    let output = Command::new(PIECEWORK)
+        .args(["kubeconfig", "--user", &format!("system:{name}"), "--data-dir"])
+        .arg(data)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{}", fixture::text(&output));
     let kubeconfig = data.with_file_name(format!("{name}.conf"));
     fs::write(&kubeconfig, output.stdout).unwrap();
 
-    let credentials = ["", "authentication-", "authorization-"].map(|purpose| format!("--{purpose}kubeconfig={}", kubeconfig.display()));
+    let credentials = ["", "authentication-", "authorization-"]
+        .map(|purpose| format!("--{purpose}kubeconfig={}", kubeconfig.display()));
     let port = format!("--secure-port={}", free_port());
     let flags = [
         port.as_str(),
@@ -79,7 +100,11 @@ fn start_component(name: &str, data: &Path, extra_flags: &[&str]) -> Process {
         "--leader-elect-renew-deadline=120s",
     ];
     let arguments = [&credentials.each_ref().map(String::as_str)[..], &flags, extra_flags].concat();
-    Process::start(&program(name), &arguments, fs::File::create(kubeconfig.with_extension("log")).unwrap())
+    Process::start(
+        &program(name),
+        &arguments,
+        fs::File::create(kubeconfig.with_extension("log")).unwrap(),
+    )
 }
 
 /// Checks who did the work, and that none of the components' requests was denied or malformed.
@@ -87,11 +112,18 @@ fn check_audit_log(log: &str) {
     let (mut succeeded, mut failed) = (BTreeSet::new(), BTreeSet::new());
     for line in log.lines() {
         let event: Value = serde_json::from_str(line).unwrap();
-        if ![SCHEDULER, MANAGER].iter().any(|name| event["userAgent"].as_str().unwrap().starts_with(name)) {
+        if ![SCHEDULER, MANAGER]
+            .iter()
+            .any(|name| event["userAgent"].as_str().unwrap().starts_with(name))
+        {
             continue;
         }
         let fields = ["/user/username", "/verb", "/objectRef/resource", "/objectRef/subresource"];
-        let request = fields.iter().filter_map(|field| event.pointer(field)?.as_str()).collect::<Vec<_>>().join(" ");
+        let request = fields
+            .iter()
+            .filter_map(|field| event.pointer(field)?.as_str())
+            .collect::<Vec<_>>()
+            .join(" ");
         match event["responseStatus"]["code"].as_u64().unwrap() {
             200..300 => succeeded.insert(request),
             // Absent objects, lost races, and requests in flight when the component was killed.
@@ -116,29 +148,60 @@ fn check_audit_log(log: &str) {
 fn compare_roles() -> Result<(), Failed> {
     let upstream = Kubernetes::without_controllers(Etcd::start(1, None));
     let directory = tempfile::tempdir()?;
-    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers"]);
-    let list = ["get", "clusterroles,clusterrolebindings,roles,rolebindings", "--all-namespaces", "--output=json"];
-    let ours: Value = serde_json::from_str(&Kubectl::new(&program("kubectl"), &server, "default").ok(&list))?;
+    let server =
+        Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers"]);
+    let list = [
+        "get",
+        "clusterroles,clusterrolebindings,roles,rolebindings",
+        "--all-namespaces",
+        "--output=json",
+    ];
+    let ours: Value =
+        serde_json::from_str(&Kubectl::new(&program("kubectl"), &server, "default").ok(&list))?;
     let is_control_plane = |object: &&Value| {
-        ["controller", "scheduler", "extension-apiserver"].iter().any(|word| object["metadata"]["name"].as_str().unwrap().contains(word))
+        ["controller", "scheduler", "extension-apiserver"]
+            .iter()
+            .any(|word| object["metadata"]["name"].as_str().unwrap().contains(word))
     };
     let ours: Vec<&Value> = elements(&ours["items"]).filter(is_control_plane).collect();
     assert!(!ours.is_empty());
     // kube-apiserver creates its RBAC objects after it starts to listen, the RoleBindings last.
-    for [_, namespace, name] in ours.iter().map(|object| identify(object)).filter(|[kind, ..]| *kind == "RoleBinding") {
-        upstream.kubectl(&["wait", "--for=create", "--timeout=5m", "--namespace", namespace, "rolebinding", name]);
+    for [_, namespace, name] in
+        ours.iter().map(|object| identify(object)).filter(|[kind, ..]| *kind == "RoleBinding")
+    {
+        upstream.kubectl(&[
+            "wait",
+            "--for=create",
+            "--timeout=5m",
+            "--namespace",
+            namespace,
+            "rolebinding",
+            name,
+        ]);
     }
     let upstream_objects: Value = serde_json::from_str(&upstream.kubectl(&list))?;
 
     for object in ours {
         let id = identify(object);
-        let reference = elements(&upstream_objects["items"]).find(|other| identify(other) == id).ok_or(format!("Kubernetes has no {id:?}"))?;
+        let reference = elements(&upstream_objects["items"])
+            .find(|other| identify(other) == id)
+            .ok_or(format!("Kubernetes has no {id:?}"))?;
         assert_eq!(object["roleRef"], reference["roleRef"], "{id:?}");
-        assert!(elements(&object["subjects"]).all(|subject| elements(&reference["subjects"]).any(|other| other == subject)), "{id:?}");
+        assert!(
+            elements(&object["subjects"])
+                .all(|subject| elements(&reference["subjects"]).any(|other| other == subject)),
+            "{id:?}"
+        );
         let (granted, expected) = (expand_rules(object), expand_rules(reference));
         let excess: Vec<_> = granted.difference(&expected).collect();
-        let missing: Vec<_> = expected.difference(&granted).filter(|[group, resource, ..]| is_served(group, resource)).collect();
-        assert!(excess.is_empty() && missing.is_empty(), "{id:?} grants {excess:?} in excess and lacks {missing:?}");
+        let missing: Vec<_> = expected
+            .difference(&granted)
+            .filter(|[group, resource, ..]| is_served(group, resource))
+            .collect();
+        assert!(
+            excess.is_empty() && missing.is_empty(),
+            "{id:?} grants {excess:?} in excess and lacks {missing:?}"
+        );
     }
     Ok(())
 }
@@ -149,15 +212,17 @@ fn elements(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns kind, namespace and name.
 fn identify(object: &Value) -> [&str; 3] {
-    [&object["kind"], &object["metadata"]["namespace"], &object["metadata"]["name"]].map(|field| field.as_str().unwrap_or_default())
+    [&object["kind"], &object["metadata"]["namespace"], &object["metadata"]["name"]]
+        .map(|field| field.as_str().unwrap_or_default())
 }
 
 /// Returns each combination of group, resource, verb and object name that a role allows.
 fn expand_rules(role: &Value) -> BTreeSet<[&str; 4]> {
     let mut permissions = BTreeSet::new();
     for rule in elements(&role["rules"]) {
-        let [groups, resources, verbs, mut names] = ["apiGroups", "resources", "verbs", "resourceNames"]
-            .map(|field| elements(&rule[field]).filter_map(Value::as_str).collect::<Vec<_>>());
+        let [groups, resources, verbs, mut names] =
+            ["apiGroups", "resources", "verbs", "resourceNames"]
+                .map(|field| elements(&rule[field]).filter_map(Value::as_str).collect::<Vec<_>>());
         if names.is_empty() {
             names.push("*");
         }
@@ -174,6 +239,10 @@ fn expand_rules(role: &Value) -> BTreeSet<[&str; 4]> {
 
 fn is_served(group: &str, resource: &str) -> bool {
     let (plural, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-    let kind = kinds::served().chain(kinds::create_only()).find(|kind| (kind.group, kind.plural) == (group, plural));
-    matches!(plural, "*" | "signers") || kind.is_some_and(|kind| subresource.is_empty() || kind.subresource(subresource).is_some())
+    let kind = kinds::served()
+        .chain(kinds::create_only())
+        .find(|kind| (kind.group, kind.plural) == (group, plural));
+    matches!(plural, "*" | "signers")
+        || kind
+            .is_some_and(|kind| subresource.is_empty() || kind.subresource(subresource).is_some())
 }

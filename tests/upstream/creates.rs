@@ -30,14 +30,16 @@ pub async fn compare(upstream: &Kubernetes) {
     let objects: Value = serde_json::from_str(include_str!("objects.json")).unwrap();
     let (mut lines, mut requests) = (Vec::new(), 0);
     for (kind, row) in objects["kinds"].as_object().unwrap() {
-        let (group, collection) = (row["group"].as_str().unwrap(), row["collection"].as_str().unwrap());
+        let (group, collection) =
+            (row["group"].as_str().unwrap(), row["collection"].as_str().unwrap());
         let mut object = row["object"].clone();
         object["metadata"] = json!({"name": "n"});
         let mut variants = variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
         // Only the server writes the status.
         variants.retain(|variant| !variant.path.starts_with(".status"));
         requests += variants.len();
-        let (clients, path) = (&clients, &format!("/{group}/{collection}?dryRun=All&fieldManager=test"));
+        let (clients, path) =
+            (&clients, &format!("/{group}/{collection}?dryRun=All&fieldManager=test"));
         let compared = stream::iter(variants).map(async |variant| {
             let create = |client| send(client, Method::POST, path, &variant.object);
             let (upstream, ours) = tokio::join!(create(&clients[0]), create(&clients[1]));
@@ -50,23 +52,51 @@ pub async fn compare(upstream: &Kubernetes) {
 
 /// Asserts that every difference is listed in `known`, and that no entry of `known` is stale.
 pub fn assert_known_differences(requests: usize, mut lines: Vec<String>, known: &str) {
-    let known: Vec<&str> = known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    let stale: Vec<_> = known.iter().filter(|pattern| !lines.iter().any(|line| matches(pattern, line))).collect();
+    let known: Vec<&str> =
+        known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let stale: Vec<_> =
+        known.iter().filter(|pattern| !lines.iter().any(|line| matches(pattern, line))).collect();
     println!("{requests} objects were sent to both servers; {} differences", lines.len());
     lines.retain(|line| !known.iter().any(|pattern| matches(pattern, line)));
-    assert!(lines.is_empty(), "{} unexpected differences:\n{}", lines.len(), lines[..lines.len().min(MAX_REPORTED)].join("\n"));
+    assert!(
+        lines.is_empty(),
+        "{} unexpected differences:\n{}",
+        lines.len(),
+        lines[..lines.len().min(MAX_REPORTED)].join("\n")
+    );
     assert!(stale.is_empty(), "remove these stale entries from the known differences: {stale:#?}");
 }
 
 /// Returns all single-field variants of `object`, except for paths that end with an entry of
 /// `skipped`.
-pub async fn variants(upstream: &Client, objects: &Value, kind: &str, object: &Value, skipped: &Value) -> Vec<Variant> {
-    let request = Request::get(format!("/openapi/v3/{}", objects["kinds"][kind]["group"].as_str().unwrap())).body(Vec::new()).unwrap();
+pub async fn variants(
+    upstream: &Client,
+    objects: &Value,
+    kind: &str,
+    object: &Value,
+    skipped: &Value,
+) -> Vec<Variant> {
+    let request =
+        Request::get(format!("/openapi/v3/{}", objects["kinds"][kind]["group"].as_str().unwrap()))
+            .body(Vec::new())
+            .unwrap();
     let document: Value = upstream.request(request).await.unwrap();
     let schemas = document["components"]["schemas"].as_object().unwrap();
-    let schema = schemas.values().find(|schema| schema["x-kubernetes-group-version-kind"][0]["kind"] == kind).unwrap();
-    let skipped = [&objects["skipped"], skipped].into_iter().filter_map(Value::as_array).flatten().filter_map(Value::as_str);
-    let mut variants = Variants { schemas, valid: &objects["valid"], skipped: skipped.collect(), found: Vec::new() };
+    let schema = schemas
+        .values()
+        .find(|schema| schema["x-kubernetes-group-version-kind"][0]["kind"] == kind)
+        .unwrap();
+    let skipped = [&objects["skipped"], skipped]
+        .into_iter()
+        .filter_map(Value::as_array)
+        .flatten()
+        .filter_map(Value::as_str);
+    let mut variants = Variants {
+        schemas,
+        valid: &objects["valid"],
+        skipped: skipped.collect(),
+        found: Vec::new(),
+    };
     variants.visit(schema, object, "", &|object| object);
     // Changing these would select another kind.
     variants.found.retain(|variant| ![".kind", ".apiVersion"].contains(&variant.path.as_str()));
@@ -81,9 +111,20 @@ pub struct ApiResponse {
 }
 
 pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -> ApiResponse {
-    let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
-    let (head, body) = client.send(request.body(object.to_string().into_bytes().into()).unwrap()).await.unwrap().into_parts();
-    let warnings = head.headers.get_all(header::WARNING).iter().map(|warning| warning.to_str().unwrap().to_owned());
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(header::CONTENT_TYPE, "application/json");
+    let (head, body) = client
+        .send(request.body(object.to_string().into_bytes().into()).unwrap())
+        .await
+        .unwrap()
+        .into_parts();
+    let warnings = head
+        .headers
+        .get_all(header::WARNING)
+        .iter()
+        .map(|warning| warning.to_str().unwrap().to_owned());
     // Warnings about fields that have no effect here (docs/compat.md) have no upstream counterpart.
     let warnings = warnings.filter(|warning| !warning.contains("piecework ")).collect();
     let mut body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap();
@@ -94,9 +135,17 @@ pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -
 }
 
 /// Returns one line per difference between the two responses to a variant.
-pub fn describe_differences(label: &str, variant: &Variant, upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
+pub fn describe_differences(
+    label: &str,
+    variant: &Variant,
+    upstream: &ApiResponse,
+    ours: &ApiResponse,
+) -> Vec<String> {
     let value: String = variant.value.to_string().chars().take(40).collect();
-    differences(upstream, ours).iter().map(|line| format!("{label}{} = {value} -> {line}", variant.path)).collect()
+    differences(upstream, ours)
+        .iter()
+        .map(|line| format!("{label}{} = {value} -> {line}", variant.path))
+        .collect()
 }
 
 fn differences(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
@@ -106,17 +155,32 @@ fn differences(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
         return Vec::new();
     }
     if upstream.code != ours.code {
-        return vec![format!("{} upstream, {} here: {}; {}", upstream.code, ours.code, message(upstream), message(ours))];
+        return vec![format!(
+            "{} upstream, {} here: {}; {}",
+            upstream.code,
+            ours.code,
+            message(upstream),
+            message(ours)
+        )];
     }
     let compared = |response: &ApiResponse| {
         let causes = response.body["details"]["causes"].as_array().into_iter().flatten();
-        let field_errors: BTreeSet<String> = causes.map(|cause| format!("{} {}", cause["field"], cause["reason"]).replace('"', "")).collect();
-        if response.code < 300 { json!({"object": response.body, "warnings": response.warnings}) } else { json!({"faults": field_errors}) }
+        let field_errors: BTreeSet<String> = causes
+            .map(|cause| format!("{} {}", cause["field"], cause["reason"]).replace('"', ""))
+            .collect();
+        if response.code < 300 {
+            json!({"object": response.body, "warnings": response.warnings})
+        } else {
+            json!({"faults": field_errors})
+        }
     };
     difference::compare(&compared(upstream), &compared(ours))
 }
 
 /// Returns whether `line` contains the parts of `pattern`, separated by ` * `, in order.
 fn matches(pattern: &str, line: &str) -> bool {
-    pattern.split(" * ").try_fold(line, |rest, part| rest.split_once(part).map(|(_, rest)| rest)).is_some()
+    pattern
+        .split(" * ")
+        .try_fold(line, |rest, part| rest.split_once(part).map(|(_, rest)| rest))
+        .is_some()
 }

@@ -9,10 +9,23 @@ use crate::{
 
 pub async fn edit_while_stopped(upstream: &Kubernetes) {
     let kubeconfig = upstream.kubeconfig();
-    let arguments = ["controllers", "--all-jobs", "--leader-elect=false", "--kubeconfig", kubeconfig.to_str().unwrap()];
+    let arguments = [
+        "controllers",
+        "--all-jobs",
+        "--leader-elect=false",
+        "--kubeconfig",
+        kubeconfig.to_str().unwrap(),
+    ];
     let start_controller = || Process::start(Path::new(PIECEWORK), &arguments, Stdio::null());
-    let wait_for =
-        |name: &str, path: &str| upstream.kubectl(&["wait", "--timeout=120s", "cronjob", name, &format!("--for=jsonpath={{{path}}}")]);
+    let wait_for = |name: &str, path: &str| {
+        upstream.kubectl(&[
+            "wait",
+            "--timeout=120s",
+            "cronjob",
+            name,
+            &format!("--for=jsonpath={{{path}}}"),
+        ])
+    };
     let names = ["edited", "unchanged"];
     let controller = start_controller();
     for name in names {
@@ -20,7 +33,13 @@ pub async fn edit_while_stopped(upstream: &Kubernetes) {
         wait_for(name, r".metadata.annotations.piecework\.dev/observed-schedule");
     }
     drop(controller);
-    upstream.kubectl(&["patch", "cronjob", "edited", "-p", r#"{"spec":{"schedule":"@every 25h"}}"#]);
+    upstream.kubectl(&[
+        "patch",
+        "cronjob",
+        "edited",
+        "-p",
+        r#"{"spec":{"schedule":"@every 25h"}}"#,
+    ]);
     for name in names {
         upstream.kubectl(&[
             "patch",
@@ -34,5 +53,12 @@ pub async fn edit_while_stopped(upstream: &Kubernetes) {
     let _controller = start_controller();
     wait_for("edited", r".metadata.annotations.piecework\.dev/schedule-changed-at");
     wait_for("unchanged", ".status.active[0].name");
-    assert_eq!(upstream.kubectl(&["get", "jobs", "--output=jsonpath={.items[*].metadata.ownerReferences[0].name}"]), "unchanged");
+    assert_eq!(
+        upstream.kubectl(&[
+            "get",
+            "jobs",
+            "--output=jsonpath={.items[*].metadata.ownerReferences[0].name}"
+        ]),
+        "unchanged"
+    );
 }

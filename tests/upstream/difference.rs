@@ -36,24 +36,42 @@ fn walk(upstream: Option<&Value>, ours: Option<&Value>, path: &str, lines: &mut 
         _ if upstream == ours => {}
         (Some(Value::Object(upstream)), Some(Value::Object(ours))) => {
             for name in upstream.keys().chain(ours.keys()).collect::<BTreeSet<_>>() {
-                if !(GENERATED_FIELDS.contains(&name.as_str()) && upstream.contains_key(name) && ours.contains_key(name)) {
+                if !(GENERATED_FIELDS.contains(&name.as_str())
+                    && upstream.contains_key(name)
+                    && ours.contains_key(name))
+                {
                     walk(upstream.get(name), ours.get(name), &format!("{path}.{name}"), lines);
                 }
             }
         }
-        (Some(Value::Array(upstream)), Some(Value::Array(ours))) if upstream.len() == ours.len() => {
-            upstream.iter().zip(ours).for_each(|(upstream, ours)| walk(Some(upstream), Some(ours), &format!("{path}[]"), lines));
+        (Some(Value::Array(upstream)), Some(Value::Array(ours)))
+            if upstream.len() == ours.len() =>
+        {
+            upstream.iter().zip(ours).for_each(|(upstream, ours)| {
+                walk(Some(upstream), Some(ours), &format!("{path}[]"), lines)
+            });
         }
-        (Some(Value::String(upstream)), Some(Value::String(ours))) if are_both_generated(upstream, ours) => {}
-        _ => lines.push(format!("{path}: {} upstream, {} here", format_value(upstream), format_value(ours))),
+        (Some(Value::String(upstream)), Some(Value::String(ours)))
+            if are_both_generated(upstream, ours) => {}
+        _ => lines.push(format!(
+            "{path}: {} upstream, {} here",
+            format_value(upstream),
+            format_value(ours)
+        )),
     }
 }
 
 fn are_both_generated(left: &str, right: &str) -> bool {
     let is_uid = |text: &str| text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
-    (is_uid(left) && is_uid(right)) || GENERATED_NAME_PREFIXES.iter().any(|prefix| left.starts_with(prefix) && right.starts_with(prefix))
+    (is_uid(left) && is_uid(right))
+        || GENERATED_NAME_PREFIXES
+            .iter()
+            .any(|prefix| left.starts_with(prefix) && right.starts_with(prefix))
 }
 
 pub fn format_value(value: Option<&Value>) -> String {
-    value.map_or_else(|| "nothing".into(), |value| value.to_string().chars().take(MAX_VALUE_CHARS).collect())
+    value.map_or_else(
+        || "nothing".into(),
+        |value| value.to_string().chars().take(MAX_VALUE_CHARS).collect(),
+    )
 }

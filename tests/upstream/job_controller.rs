@@ -30,8 +30,13 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(240);
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
     let full_server = Server::start_in(&directory.path().join("whole"), &["--no-agent"]);
-    let api_only_server = Server::start_in(&directory.path().join("bare"), &["--no-agent", "--no-controllers"]);
-    let _upstream_controller = Process::component("kube-controller-manager", &api_only_server.kubeconfig(), &["--controllers=job-controller"]);
+    let api_only_server =
+        Server::start_in(&directory.path().join("bare"), &["--no-agent", "--no-controllers"]);
+    let _upstream_controller = Process::component(
+        "kube-controller-manager",
+        &api_only_server.kubeconfig(),
+        &["--controllers=job-controller"],
+    );
     let log = directory.path().join("controllers.log");
     let _our_controller = start_our_controller(upstream, &log);
 
@@ -39,7 +44,8 @@ pub async fn compare(upstream: &Kubernetes) {
     let run_all = async |side: &str, kubeconfig: &Path, managed_by: Option<&str>| {
         let client = client(kubeconfig).await;
         let runs = cases.iter().map(async |(name, case)| {
-            let outcome = tokio::time::timeout(JOB_TIMEOUT, run(&client, name, case, managed_by)).await;
+            let outcome =
+                tokio::time::timeout(JOB_TIMEOUT, run(&client, name, case, managed_by)).await;
             (name.clone(), outcome.unwrap_or_else(|_| panic!("{name} did not finish with {side}")))
         });
         Value::Object(join_all(runs).await.into_iter().collect())
@@ -47,7 +53,11 @@ pub async fn compare(upstream: &Kubernetes) {
     let reference = run_all("upstream alone", &upstream.kubeconfig(), None).await;
     for (name, case) in &cases {
         let conditions = reference[name]["status"]["conditions"].as_array().unwrap();
-        assert_eq!(conditions.last().unwrap()["reason"], case["reason"], "{name} did not finish for the intended reason");
+        assert_eq!(
+            conditions.last().unwrap()["reason"],
+            case["reason"],
+            "{name} did not finish for the intended reason"
+        );
     }
     upstream.kubectl(&["delete", "jobs", "--all", "--cascade=foreground"]);
     let sides = [
@@ -56,7 +66,8 @@ pub async fn compare(upstream: &Kubernetes) {
         ("piecework alone", full_server.kubeconfig(), None),
     ];
     join_all(sides.map(async |(side, kubeconfig, managed_by)| {
-        let differences = difference::compare(&reference, &run_all(side, &kubeconfig, managed_by).await);
+        let differences =
+            difference::compare(&reference, &run_all(side, &kubeconfig, managed_by).await);
         assert!(differences.is_empty(), "{side}:\n{}", differences.join("\n"));
     }))
     .await;
@@ -65,29 +76,63 @@ pub async fn compare(upstream: &Kubernetes) {
 }
 
 fn start_our_controller(upstream: &Kubernetes, log: &Path) -> Process {
-    upstream.kubectl(&["apply", "--kustomize", repository().join("deploy/kubernetes").to_str().unwrap()]);
-    let token = upstream.kubectl(&["create", "token", "piecework-controllers", "--namespace=piecework-system"]);
+    upstream.kubectl(&[
+        "apply",
+        "--kustomize",
+        repository().join("deploy/kubernetes").to_str().unwrap(),
+    ]);
+    let token = upstream.kubectl(&[
+        "create",
+        "token",
+        "piecework-controllers",
+        "--namespace=piecework-system",
+    ]);
     let kubeconfig = upstream.write_kubeconfig("controllers", json!({"token": token.trim()}));
-    Process::start(Path::new(PIECEWORK), &["controllers", "--kubeconfig", kubeconfig.to_str().unwrap()], fs::File::create(log).unwrap())
+    Process::start(
+        Path::new(PIECEWORK),
+        &["controllers", "--kubeconfig", kubeconfig.to_str().unwrap()],
+        fs::File::create(log).unwrap(),
+    )
 }
 
 /// Runs one case. Returns the final status and the created Pods by index and attempt.
 async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>) -> Value {
-    let (jobs, pods) = (Api::<Job>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client.clone()));
+    let (jobs, pods) = (
+        Api::<Job>::default_namespaced(client.clone()),
+        Api::<Pod>::default_namespaced(client.clone()),
+    );
     let mut spec = case["spec"].clone();
     spec["managedBy"] = json!(managed_by);
-    spec["template"] = json!({"spec": {"restartPolicy": "Never", "schedulerName": "none", "containers": [{"name": "c", "image": "i:1"}]}});
+    spec["template"] = json!({
+        "spec": {
+            "restartPolicy": "Never",
+            "schedulerName": "none",
+            "containers": [{"name": "c", "image": "i:1"}],
+        },
+    });
     let job = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
-    let version = jobs.create(&PostParams::default(), &job).await.unwrap().metadata.resource_version.unwrap();
-    let mut job_events = jobs.watch(&WatchParams::default().fields(&format!("metadata.name={name}")), &version).await.unwrap().boxed();
-    let mut pod_events = pods.watch(&WatchParams::default().labels(&format!("job-name={name}")), &version).await.unwrap().boxed();
+    let version =
+        jobs.create(&PostParams::default(), &job).await.unwrap().metadata.resource_version.unwrap();
+    let mut job_events = jobs
+        .watch(&WatchParams::default().fields(&format!("metadata.name={name}")), &version)
+        .await
+        .unwrap()
+        .boxed();
+    let mut pod_events = pods
+        .watch(&WatchParams::default().labels(&format!("job-name={name}")), &version)
+        .await
+        .unwrap()
+        .boxed();
     let mut attempts: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     loop {
         tokio::select! {
             biased;
             event = pod_events.try_next() => {
                 let WatchEvent::Added(pod) = event.unwrap().unwrap() else { continue };
-                let index = pod.metadata.annotations.as_ref().and_then(|all| all.get(INDEX)).map_or("any", String::as_str);
+                let index = pod.metadata.annotations.as_ref().and_then(|all| all.get(INDEX)).map_or(
+                    "any",
+                    String::as_str
+                );
                 let previous = attempts.entry(index.to_owned()).or_default();
                 // A Pod without an exit code keeps running.
                 if let Some(code) = case["exits"][index][previous.len()].as_i64() {
@@ -99,11 +144,17 @@ async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>
                 let WatchEvent::Modified(job) = event.unwrap().unwrap() else { continue };
                 let mut status = json!(job.status);
                 let Some(conditions) = status["conditions"].as_array_mut() else { continue };
-                if conditions.iter().any(|condition| condition["type"] == "Complete" || condition["type"] == "Failed") {
+                if conditions.iter().any(
+                    |condition| condition["type"] == "Complete" || condition["type"] == "Failed"
+                ) {
                     conditions.iter_mut().for_each(strip_pod_names);
                     // The two watches are not ordered, so compare only the Pods that the test
                     // finished.
-                    attempts.iter_mut().for_each(|(index, pods)| pods.truncate(case["exits"][index].as_array().map_or(0, Vec::len)));
+                    attempts.iter_mut().for_each(
+                        |(index, pods)| pods.truncate(
+                            case["exits"][index].as_array().map_or(0, Vec::len)
+                        )
+                    );
                     attempts.retain(|_, pods| !pods.is_empty());
                     return json!({"status": status, "pods": attempts});
                 }
@@ -115,10 +166,19 @@ async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>
 /// Writes a terminal Pod status. Exit code 137 simulates an eviction.
 async fn finish_pod(pods: &Api<Pod>, pod: &Pod, code: i64) {
     let conditions = (code == 137).then(|| json!([{"type": "DisruptionTarget", "status": "True"}]));
-    let container = json!({"name": "c", "state": {"terminated": {"exitCode": code, "finishedAt": LONG_AGO}}});
+    let container =
+        json!({"name": "c", "state": {"terminated": {"exitCode": code, "finishedAt": LONG_AGO}}});
     let phase = if code == 0 { "Succeeded" } else { "Failed" };
-    let patch = json!({"status": {"phase": phase, "conditions": conditions, "containerStatuses": [container]}});
-    pods.patch_status(pod.metadata.name.as_ref().unwrap(), &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
+    let patch = json!({
+        "status": {"phase": phase, "conditions": conditions, "containerStatuses": [container]},
+    });
+    pods.patch_status(
+        pod.metadata.name.as_ref().unwrap(),
+        &PatchParams::default(),
+        &Patch::Merge(patch),
+    )
+    .await
+    .unwrap();
 }
 
 fn without_name(pod: &Pod) -> Value {
@@ -128,6 +188,11 @@ fn without_name(pod: &Pod) -> Value {
 }
 
 fn strip_pod_names(condition: &mut Value) {
-    let words: Vec<&str> = condition["message"].as_str().unwrap().split(' ').filter(|word| !word.starts_with("default/")).collect();
+    let words: Vec<&str> = condition["message"]
+        .as_str()
+        .unwrap()
+        .split(' ')
+        .filter(|word| !word.starts_with("default/"))
+        .collect();
     condition["message"] = words.join(" ").into();
 }

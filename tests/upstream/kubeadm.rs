@@ -33,14 +33,19 @@ impl ControlPlane {
     pub fn start(directory: &Path) -> Self {
         let etcd = Etcd::start(1, None);
         write_config(directory, &etcd);
-        let run_phase = |phase: &str| kubeadm(directory, &format!("init phase {phase} --config=kubeadm.yaml"));
+        let run_phase =
+            |phase: &str| kubeadm(directory, &format!("init phase {phase} --config=kubeadm.yaml"));
         run_phase("certs all");
         run_phase("kubeconfig all --kubeconfig-dir=.");
         run_phase("control-plane all --dry-run");
         let api_server = start_static_pod(directory, "kube-apiserver", &[]);
         // Retries until the API server is up.
         run_phase("bootstrap-token --kubeconfig=super-admin.conf");
-        let kubectl = Kubectl::with_kubeconfig(&program("kubectl"), &directory.join("super-admin.conf"), "default");
+        let kubectl = Kubectl::with_kubeconfig(
+            &program("kubectl"),
+            &directory.join("super-admin.conf"),
+            "default",
+        );
         // kubeadm creates this binding only when its kubeconfigs are in /etc/kubernetes.
         kubectl.ok(&[
             "create",
@@ -49,20 +54,38 @@ impl ControlPlane {
             "--clusterrole=cluster-admin",
             "--group=kubeadm:cluster-admins",
         ]);
-        // Among the last default objects. kube-controller-manager exits if it starts long before them.
-        kubectl.ok(&["wait", "--for=create", "--timeout=5m", "--namespace=kube-public", "rolebinding/system:controller:bootstrap-signer"]);
+        // Among the last default objects. kube-controller-manager exits if it starts long before
+        // them.
+        kubectl.ok(&[
+            "wait",
+            "--for=create",
+            "--timeout=5m",
+            "--namespace=kube-public",
+            "rolebinding/system:controller:bootstrap-signer",
+        ]);
         let flags = ["--leader-elect=false", "--secure-port=0", "--kube-api-qps=1000"];
-        let [controllers, scheduler] = ["kube-controller-manager", "kube-scheduler"].map(|name| start_static_pod(directory, name, &flags));
+        let [controllers, scheduler] = ["kube-controller-manager", "kube-scheduler"]
+            .map(|name| start_static_pod(directory, name, &flags));
         for object in ["serviceaccount/default", "configmap/kube-root-ca.crt"] {
             kubectl.wait("create", object);
         }
-        ControlPlane { kubectl, directory: directory.to_owned(), _processes: [scheduler, controllers, api_server], _etcd: etcd }
+        ControlPlane {
+            kubectl,
+            directory: directory.to_owned(),
+            _processes: [scheduler, controllers, api_server],
+            _etcd: etcd,
+        }
     }
 
     /// Creates a bootstrap token and translates kubeadm's join command into agent flags.
     pub fn create_join_flags(&self) -> [String; 3] {
-        let command = kubeadm(&self.directory, "token create --print-join-command --config=kubeadm.yaml --kubeconfig=super-admin.conf");
-        let value = |flag: &str| command.split_whitespace().skip_while(|word| *word != flag).nth(1).unwrap();
+        let command = kubeadm(
+            &self.directory,
+            "token create --print-join-command --config=kubeadm.yaml --kubeconfig=super-admin.conf",
+        );
+        let value = |flag: &str| {
+            command.split_whitespace().skip_while(|word| *word != flag).nth(1).unwrap()
+        };
         let file = self.directory.join("token");
         fs::write(&file, value("--token")).unwrap();
         [
@@ -75,7 +98,14 @@ impl ControlPlane {
     /// Returns a kubectl with a client certificate for a new user without roles.
     pub fn create_user(&self, name: &str) -> Kubectl {
         let path = self.directory.join(format!("{name}.conf"));
-        fs::write(&path, kubeadm(&self.directory, &format!("kubeconfig user --config=kubeadm.yaml --client-name={name}"))).unwrap();
+        fs::write(
+            &path,
+            kubeadm(
+                &self.directory,
+                &format!("kubeconfig user --config=kubeadm.yaml --client-name={name}"),
+            ),
+        )
+        .unwrap();
         Kubectl::with_kubeconfig(&program("kubectl"), &path, "default")
     }
 }
@@ -99,7 +129,10 @@ fn write_config(directory: &Path, etcd: &Etcd) {
 
 fn kubeadm(directory: &Path, arguments: &str) -> String {
     let mut command = Command::new(program("kubeadm"));
-    command.args(arguments.split(' ')).current_dir(directory).env("KUBEADM_INIT_DRYRUN_DIR", directory.join("manifests"));
+    command
+        .args(arguments.split(' '))
+        .current_dir(directory)
+        .env("KUBEADM_INIT_DRYRUN_DIR", directory.join("manifests"));
     let output = command.output().unwrap();
     assert!(output.status.success(), "kubeadm {arguments}: {}", text(&output));
     String::from_utf8(output.stdout).unwrap()
@@ -109,6 +142,11 @@ fn start_static_pod(directory: &Path, name: &str, overrides: &[&str]) -> Process
     let manifest = fs::read_to_string(directory.join(format!("manifests/{name}.yaml"))).unwrap();
     let manifest = manifest.replace("/etc/kubernetes", directory.to_str().unwrap());
     let items = manifest.lines().filter_map(|line| line.trim().strip_prefix("- "));
-    let flags: Vec<&str> = items.filter(|item| item.starts_with("--")).chain(overrides.iter().copied()).collect();
-    Process::start(&program(name), &flags, fs::File::create(directory.join(format!("{name}.log"))).unwrap())
+    let flags: Vec<&str> =
+        items.filter(|item| item.starts_with("--")).chain(overrides.iter().copied()).collect();
+    Process::start(
+        &program(name),
+        &flags,
+        fs::File::create(directory.join(format!("{name}.log"))).unwrap(),
+    )
 }

@@ -37,28 +37,48 @@ fn main() {
     let trials = [
         trial("create responses match upstream", Kubernetes::start, creates::compare),
         trial("update responses match upstream", Kubernetes::without_controllers, updates::compare),
-        trial("an edited schedule counts from the edit", Kubernetes::without_controllers, cron_job_controller::edit_while_stopped),
-        trial("Job outcomes match with either server and either controller", Kubernetes::start, job_controller::compare),
+        trial(
+            "an edited schedule counts from the edit",
+            Kubernetes::without_controllers,
+            cron_job_controller::edit_while_stopped,
+        ),
+        trial(
+            "Job outcomes match with either server and either controller",
+            Kubernetes::start,
+            job_controller::compare,
+        ),
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
-    let requirements =
-        [Requirement::Feature("Kubernetes and Helm (scripts/kubernetes)", fixture::has_kubernetes), Requirement::Program("etcd")];
+    let requirements = [
+        Requirement::Feature("Kubernetes and Helm (scripts/kubernetes)", fixture::has_kubernetes),
+        Requirement::Program("etcd"),
+    ];
     let trials = trials.into_iter().map(|trial| guard(trial, &requirements)).collect();
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 
-fn trial(name: &str, start: fn(Etcd) -> Kubernetes, check: impl AsyncFnOnce(&Kubernetes) + Send + 'static) -> Trial {
+fn trial(
+    name: &str,
+    start: fn(Etcd) -> Kubernetes,
+    check: impl AsyncFnOnce(&Kubernetes) + Send + 'static,
+) -> Trial {
     Trial::test(name, move || {
         let upstream = start(Etcd::start(1, None));
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(check(&upstream));
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(check(&upstream));
         Ok(())
     })
 }
 
 async fn client(kubeconfig: &Path) -> kube::Client {
     let kubeconfig = kube::config::Kubeconfig::read_from(kubeconfig).unwrap();
-    kube::Client::try_from(kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap()).unwrap()
+    kube::Client::try_from(
+        kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap(),
+    )
+    .unwrap()
 }

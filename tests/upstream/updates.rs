@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 
 use crate::{
     client,
-    creates::{ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences, send, variants},
+    creates::{
+        ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences, send,
+        variants,
+    },
     fixture::Server,
     kubernetes::Kubernetes,
     variants::Variant,
@@ -19,25 +22,38 @@ use crate::{
 
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
-    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers"]);
+    let server =
+        Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers"]);
     let clients = [client(&upstream.kubeconfig()).await, client(&server.kubeconfig()).await];
     // Upstream relies on a controller to create this ServiceAccount.
     let account = json!({"metadata": {"name": "default"}});
-    assert_eq!(send(&clients[0], Method::POST, "/api/v1/namespaces/default/serviceaccounts", &account).await.code, 201);
+    assert_eq!(
+        send(&clients[0], Method::POST, "/api/v1/namespaces/default/serviceaccounts", &account)
+            .await
+            .code,
+        201
+    );
     let objects: Value = serde_json::from_str(include_str!("objects.json")).unwrap();
     let rows: Vec<Value> = serde_json::from_str(include_str!("stored.json")).unwrap();
     let (mut lines, mut requests) = (Vec::new(), 0);
     for row in &rows {
         let (name, kind) = (row["name"].as_str().unwrap(), row["kind"].as_str().unwrap());
         let kind_spec = &objects["kinds"][kind];
-        let stored = &[StoredObject::create(&clients[0], kind_spec, row).await, StoredObject::create(&clients[1], kind_spec, row).await];
+        let stored = &[
+            StoredObject::create(&clients[0], kind_spec, row).await,
+            StoredObject::create(&clients[1], kind_spec, row).await,
+        ];
         let mut object = stored[0].object.clone();
-        object["metadata"].as_object_mut().unwrap().retain(|field, _| !["uid", "creationTimestamp"].contains(&field.as_str()));
+        object["metadata"]
+            .as_object_mut()
+            .unwrap()
+            .retain(|field, _| !["uid", "creationTimestamp"].contains(&field.as_str()));
         let mut variants = variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
         variants.retain(|variant| variant.path != ".metadata.resourceVersion");
         requests += variants.len();
         let compared = stream::iter(variants).map(async |variant| {
-            let (upstream, ours) = tokio::join!(stored[0].update(&variant), stored[1].update(&variant));
+            let (upstream, ours) =
+                tokio::join!(stored[0].update(&variant), stored[1].update(&variant));
             describe_differences(name, &variant, &upstream, &ours)
         });
         lines.extend(compared.buffered(CONCURRENT_REQUESTS).concat().await);
@@ -60,7 +76,11 @@ impl<'a> StoredObject<'a> {
             assert!(response.code < 300, "{path}: {}", response.body);
             response.body
         };
-        let collection = format!("/{}/{}", kind_spec["group"].as_str().unwrap(), kind_spec["collection"].as_str().unwrap());
+        let collection = format!(
+            "/{}/{}",
+            kind_spec["group"].as_str().unwrap(),
+            kind_spec["collection"].as_str().unwrap()
+        );
         let path = format!("{collection}/{}", row["name"].as_str().unwrap());
         let mut object = row.get("object").unwrap_or(&kind_spec["object"]).clone();
         object["metadata"] = json!({"name": row["name"]});
@@ -75,9 +95,11 @@ impl<'a> StoredObject<'a> {
     async fn update(&self, variant: &Variant) -> ApiResponse {
         let mut object = variant.object.clone();
         if object["metadata"].is_object() {
-            object["metadata"]["resourceVersion"] = self.object["metadata"]["resourceVersion"].clone();
+            object["metadata"]["resourceVersion"] =
+                self.object["metadata"]["resourceVersion"].clone();
         }
         let subresource = if variant.path.starts_with(".status") { "/status" } else { "" };
-        send(self.client, Method::PUT, &format!("{}{subresource}?dryRun=All", self.path), &object).await
+        send(self.client, Method::PUT, &format!("{}{subresource}?dryRun=All", self.path), &object)
+            .await
     }
 }

@@ -30,10 +30,17 @@ impl<'a> Variants<'a> {
             return;
         }
         let (name, schema) = self.resolve(schema);
-        let valid = Some(current).filter(|current| !current.is_null()).or(self.valid.get(name)).cloned();
+        let valid =
+            Some(current).filter(|current| !current.is_null()).or(self.valid.get(name)).cloned();
         if !path.is_empty() {
-            for value in sample_values(name, schema).into_iter().chain(valid.clone()).chain([Value::Null]) {
-                self.found.push(Variant { path: path.to_owned(), object: build(value.clone()), value });
+            for value in
+                sample_values(name, schema).into_iter().chain(valid.clone()).chain([Value::Null])
+            {
+                self.found.push(Variant {
+                    path: path.to_owned(),
+                    object: build(value.clone()),
+                    value,
+                });
             }
         }
         if let Some(items) = schema.get("items") {
@@ -42,14 +49,22 @@ impl<'a> Variants<'a> {
                 Some(volumes) if path.ends_with(".volumes") => (&Value::Null, volumes.as_slice()),
                 _ => (&current[0], &[][..]),
             };
-            self.visit(items, first, &format!("{path}[]"), &|item| build([before, &[item]].concat().into()));
+            self.visit(items, first, &format!("{path}[]"), &|item| {
+                build([before, &[item]].concat().into())
+            });
             if let Some(item) = self.valid.get(self.resolve(items).0) {
-                self.found.push(Variant { path: path.to_owned(), value: "one item twice".into(), object: build(json!([item, item])) });
+                self.found.push(Variant {
+                    path: path.to_owned(),
+                    value: "one item twice".into(),
+                    object: build(json!([item, item])),
+                });
             }
         } else if let Some(entries) = schema.get("additionalProperties") {
             let is_quantity = self.resolve(entries).0 == "Quantity";
             for key in if is_quantity { &["cpu", "memory", "a.b/c", "x"][..] } else { &["a"] } {
-                self.visit(entries, &Value::Null, &format!("{path}.{key}"), &|entry| build(json!({*key: entry})));
+                self.visit(entries, &Value::Null, &format!("{path}.{key}"), &|entry| {
+                    build(json!({*key: entry}))
+                });
             }
             for key in sample_strings() {
                 let object = build(json!({&key: if is_quantity { "1" } else { "YQ==" }}));
@@ -58,7 +73,12 @@ impl<'a> Variants<'a> {
         }
         for (field, schema) in schema["properties"].as_object().into_iter().flatten() {
             // Some fields need different siblings than the type's valid value has.
-            let parent = self.valid.get(format!("{name}.{field}")).or(valid.as_ref()).cloned().unwrap_or_else(|| json!({}));
+            let parent = self
+                .valid
+                .get(format!("{name}.{field}"))
+                .or(valid.as_ref())
+                .cloned()
+                .unwrap_or_else(|| json!({}));
             self.visit(schema, &parent[field], &format!("{path}.{field}"), &|value| {
                 let mut object = parent.clone();
                 object[field] = value;
@@ -69,15 +89,25 @@ impl<'a> Variants<'a> {
 
     /// Follows a `$ref`, and returns the type's short name (empty if inline) and its schema.
     fn resolve(&self, schema: &'a Value) -> (&'a str, &'a Value) {
-        let Some(reference) = schema["$ref"].as_str().or(schema["allOf"][0]["$ref"].as_str()) else { return ("", schema) };
-        (reference.rsplit('.').next().unwrap(), &self.schemas[reference.rsplit('/').next().unwrap()])
+        let Some(reference) = schema["$ref"].as_str().or(schema["allOf"][0]["$ref"].as_str())
+        else {
+            return ("", schema);
+        };
+        (
+            reference.rsplit('.').next().unwrap(),
+            &self.schemas[reference.rsplit('/').next().unwrap()],
+        )
     }
 }
 
 /// Returns strings that are valid for some kinds of names, paths or addresses and invalid for
 /// others.
 fn sample_strings() -> Vec<String> {
-    ["", "a", "A b!", "a.b/C_d", "/a/../b", "10.0.0.1"].map(String::from).into_iter().chain(["x".repeat(64), "x".repeat(300)]).collect()
+    ["", "a", "A b!", "a.b/C_d", "/a/../b", "10.0.0.1"]
+        .map(String::from)
+        .into_iter()
+        .chain(["x".repeat(64), "x".repeat(300)])
+        .collect()
 }
 
 fn sample_values(name: &str, schema: &Value) -> Vec<Value> {

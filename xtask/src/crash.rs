@@ -70,7 +70,13 @@ pub fn crash(options: CrashOptions) -> Result<()> {
 
 fn build_with_crash_points() -> Result<()> {
     let status = Command::new(env!("CARGO"))
-        .args(["build", "--locked", "--package=piecework", "--features=crash-points", "--target-dir=target"])
+        .args([
+            "build",
+            "--locked",
+            "--package=piecework",
+            "--features=crash-points",
+            "--target-dir=target",
+        ])
         .current_dir(checkout()?)
         .status()
         .context("failed to run cargo")?;
@@ -81,13 +87,19 @@ fn build_with_crash_points() -> Result<()> {
 pub fn soak(options: SoakOptions) -> Result<()> {
     let prepared = prepare(options.common)?;
     let duration = Duration::from_secs(u64::from(options.minutes) * 60);
-    println!("{:>8} {:>12} {:>12} {:>8} {:>12}", "minute", "memory, MiB", "descriptors", "threads", "store, MiB");
+    println!(
+        "{:>8} {:>12} {:>12} {:>8} {:>12}",
+        "minute", "memory, MiB", "descriptors", "threads", "store, MiB"
+    );
     let mut samples = Vec::new();
     let options = prepared.options.clone();
     let run = soak::run(&options, duration, |sample| {
         if samples.len() % SAMPLES_PER_LINE == 0 {
             let soak::Sample { seconds, memory, descriptors, threads, store } = sample;
-            println!("{:>8.1} {memory:>12.1} {descriptors:>12} {threads:>8} {store:>12.1}", seconds / 60.0);
+            println!(
+                "{:>8.1} {memory:>12.1} {descriptors:>12} {threads:>8} {store:>12.1}",
+                seconds / 60.0
+            );
         }
         samples.push(*sample);
     });
@@ -95,7 +107,11 @@ pub fn soak(options: SoakOptions) -> Result<()> {
     let file = checkout()?.join("target/bench/soak.json");
     std::fs::create_dir_all(file.parent().context("the output path has no parent directory")?)?;
     std::fs::write(&file, serde_json::to_string_pretty(&samples)?)?;
-    let verdict = if duration < soak::MIN_DURATION { "too short to check resource growth" } else { "no resource growth" };
+    let verdict = if duration < soak::MIN_DURATION {
+        "too short to check resource growth"
+    } else {
+        "no resource growth"
+    };
     println!("{stats}: no lost writes or leaks, {verdict}\nwrote target/bench/soak.json");
     Ok(())
 }
@@ -104,7 +120,9 @@ impl PreparedRun {
     fn execute<T>(self, run: impl Future<Output = Result<T>>) -> Result<T> {
         println!("seed {}", self.options.seed);
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        runtime.block_on(run).map_err(|error| error.context(format!("see {}", self.directory.keep().display())))
+        runtime
+            .block_on(run)
+            .map_err(|error| error.context(format!("see {}", self.directory.keep().display())))
     }
 }
 

@@ -59,7 +59,11 @@ pub const EXTRA_FIELD_NUMBERS: &[(&str, &str, u32)] = &[
     ("io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupGangSchedulingPolicy", "minCount", 1),
     ("io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupResourceClaim", "name", 1),
     ("io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupResourceClaim", "resourceClaimName", 2),
-    ("io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupResourceClaim", "resourceClaimTemplateName", 3),
+    (
+        "io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupResourceClaim",
+        "resourceClaimTemplateName",
+        3,
+    ),
     ("io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupSchedulingConstraints", "topology", 1),
     ("io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupSchedulingPolicy", "basic", 1),
     ("io.k8s.api.scheduling.v1alpha3.WorkloadPodGroupSchedulingPolicy", "gang", 2),

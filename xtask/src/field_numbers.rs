@@ -3,8 +3,7 @@
 //! This is a line scanner, not a Rust parser. It reads only struct names, `#[prost(…)]` attributes
 //! and the fields that follow them.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use anyhow::{Context, Result, bail};
 
@@ -41,8 +40,10 @@ pub fn read(source: &Path) -> Result<Messages> {
 }
 
 fn walk(directory: &Path, module: &mut Vec<String>, messages: &mut Messages) -> Result<()> {
-    let entries = std::fs::read_dir(directory).with_context(|| format!("listing {}", directory.display()))?;
-    let mut paths = entries.map(|entry| entry.map(|e| e.path())).collect::<std::io::Result<Vec<_>>>()?;
+    let entries =
+        std::fs::read_dir(directory).with_context(|| format!("listing {}", directory.display()))?;
+    let mut paths =
+        entries.map(|entry| entry.map(|e| e.path())).collect::<std::io::Result<Vec<_>>>()?;
     paths.sort();
     for path in paths {
         let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default().to_owned();
@@ -72,7 +73,8 @@ fn parse(text: &str, module: &[String], messages: &mut Messages) -> Result<()> {
                 attribute.push_str(lines.next().context("unterminated attribute")?);
             }
             let mut field = lines.next().context("an attribute without a field")?.to_owned();
-            while !field.ends_with(',') || field.matches('<').count() != field.matches('>').count() {
+            while !field.ends_with(',') || field.matches('<').count() != field.matches('>').count()
+            {
                 field.push_str(lines.next().context("unterminated field")?);
             }
             let message = current.as_ref().context("a field outside of a struct")?;
@@ -84,13 +86,21 @@ fn parse(text: &str, module: &[String], messages: &mut Messages) -> Result<()> {
 }
 
 fn wire_field(attribute: &str, field: &str, module: &[String]) -> Result<WireField> {
-    let number = attribute.split("tag = \"").nth(1).and_then(|t| t.split('"').next()).context("no tag")?;
+    let number =
+        attribute.split("tag = \"").nth(1).and_then(|t| t.split('"').next()).context("no tag")?;
     let (name, value_type) = field.trim_start_matches("pub ").split_once(':').context("no type")?;
     let message = attribute.contains("message").then(|| {
-        let innermost = value_type.split(['<', '>', ',', ' ']).rfind(|part| !part.is_empty()).unwrap_or_default();
+        let innermost = value_type
+            .split(['<', '>', ',', ' '])
+            .rfind(|part| !part.is_empty())
+            .unwrap_or_default();
         resolve(module, innermost)
     });
-    Ok(WireField { normalized_name: normalize(name.trim_start_matches("r#")), number: number.parse()?, message })
+    Ok(WireField {
+        normalized_name: normalize(name.trim_start_matches("r#")),
+        number: number.parse()?,
+        message,
+    })
 }
 
 /// Converts a Rust path relative to `module` into a definition name.
@@ -139,17 +149,25 @@ pub struct HttpProbe {
     fn parses_attributes_and_paths() {
         let mut messages = Messages::new();
         parse(SOURCE, &["api".into(), "core".into(), "v1".into()], &mut messages).unwrap();
-        let fields: Vec<(String, u32, Option<String>)> =
-            messages["io.k8s.api.core.v1.httpprobe"].iter().map(|f| (f.normalized_name.clone(), f.number, f.message.clone())).collect();
+        let fields: Vec<(String, u32, Option<String>)> = messages["io.k8s.api.core.v1.httpprobe"]
+            .iter()
+            .map(|f| (f.normalized_name.clone(), f.number, f.message.clone()))
+            .collect();
         assert_eq!(
             fields,
             [
                 ("podip".into(), 3, None),
-                ("metadata".into(), 2, Some("io.k8s.apimachinery.pkg.apis.meta.v1.objectmeta".into())),
+                (
+                    "metadata".into(),
+                    2,
+                    Some("io.k8s.apimachinery.pkg.apis.meta.v1.objectmeta".into())
+                ),
                 ("limits".into(), 11, Some("io.k8s.api.core.v1.inner".into())),
                 ("type".into(), 4, None),
             ]
         );
-        assert!(parse("#[prost(string, tag = \"1\")]\npub a: X,", &[], &mut Messages::new()).is_err());
+        assert!(
+            parse("#[prost(string, tag = \"1\")]\npub a: X,", &[], &mut Messages::new()).is_err()
+        );
     }
 }

@@ -55,7 +55,10 @@ pub fn main(mut options: Options) -> Result<()> {
     // Panics are caught and reported by `run`.
     std::panic::set_hook(Box::new(|_| {}));
     let mut failures = 0;
-    println!("{:<24} {:>12} {:>10} {:>12} {:>16}", "target", "inputs", "inputs/s", "worst bytes", "slowest");
+    println!(
+        "{:<24} {:>12} {:>10} {:>12} {:>16}",
+        "target", "inputs", "inputs/s", "worst bytes", "slowest"
+    );
     for target in &options.targets {
         failures += run(target, options.first, options.seconds)?;
     }
@@ -69,10 +72,17 @@ pub fn main(mut options: Options) -> Result<()> {
 fn run_single_input(options: &Options) -> Result<()> {
     for target in &options.targets {
         let input = match (&options.input, options.seed) {
-            (Some(file), _) => fs::read(file).with_context(|| format!("reading {}", file.display()))?,
+            (Some(file), _) => {
+                fs::read(file).with_context(|| format!("reading {}", file.display()))?
+            }
             (None, seed) => mutation::Mutator::new(*target).input(seed.unwrap_or_default()),
         };
-        println!("{}: {} bytes: {}", target.name, input.len(), String::from_utf8_lossy(&input[..input.len().min(2000)]));
+        println!(
+            "{}: {} bytes: {}",
+            target.name,
+            input.len(),
+            String::from_utf8_lossy(&input[..input.len().min(2000)])
+        );
         let (peak, milliseconds) = check_timed(target, &input);
         println!("{} bytes of memory, {milliseconds} ms", peak.map_err(anyhow::Error::msg)?);
     }
@@ -103,9 +113,11 @@ fn run(target: &Target, first: u64, seconds: u64) -> Result<usize> {
         let (outcome, milliseconds) = check_timed(target, &input);
         let failure = match outcome {
             Err(failure) => Some(failure),
-            Ok(_) if milliseconds > SLOW_MILLISECONDS => {
-                Some(format!("{}: {} bytes of input took {milliseconds} ms", target.name, input.len()))
-            }
+            Ok(_) if milliseconds > SLOW_MILLISECONDS => Some(format!(
+                "{}: {} bytes of input took {milliseconds} ms",
+                target.name,
+                input.len()
+            )),
             Ok(peak) => {
                 peak_bytes = peak_bytes.max(peak);
                 slowest = slowest.max((milliseconds, number));
@@ -122,7 +134,12 @@ fn run(target: &Target, first: u64, seconds: u64) -> Result<usize> {
     }
     let inputs = number - first;
     let rate = inputs as f64 / start.elapsed().as_secs_f64();
-    println!("{:<24} {inputs:>12} {rate:>10.0} {peak_bytes:>12} {:>6} ms {:>6}", target.name, slowest.0, format!("#{}", slowest.1));
+    println!(
+        "{:<24} {inputs:>12} {rate:>10.0} {peak_bytes:>12} {:>6} ms {:>6}",
+        target.name,
+        slowest.0,
+        format!("#{}", slowest.1)
+    );
     Ok(failures)
 }
 

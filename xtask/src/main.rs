@@ -17,7 +17,8 @@ use clap::Parser;
 
 /// Lets `fuzz` measure the memory used by each input.
 #[global_allocator]
-static ALLOCATOR: piecework_fuzzing::memory::CountingAllocator = piecework_fuzzing::memory::CountingAllocator;
+static ALLOCATOR: piecework_fuzzing::memory::CountingAllocator =
+    piecework_fuzzing::memory::CountingAllocator;
 
 /// Development commands of piecework.
 #[derive(Parser)]
@@ -57,8 +58,10 @@ fn main() -> Result<()> {
 }
 
 fn generate_schema(definitions: PathBuf, numbers: PathBuf) -> Result<()> {
-    let text = std::fs::read_to_string(&definitions).with_context(|| format!("reading {}", definitions.display()))?;
-    let document: serde_json::Value = serde_json::from_str(&text).context("parsing the definitions")?;
+    let text = std::fs::read_to_string(&definitions)
+        .with_context(|| format!("reading {}", definitions.display()))?;
+    let document: serde_json::Value =
+        serde_json::from_str(&text).context("parsing the definitions")?;
     let messages = field_numbers::read(&numbers)?;
     let output = prune::run(&document["$defs"], &messages)?;
     let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../crates/api/schema");

@@ -1,5 +1,5 @@
-//! `cargo xtask mutants`: breaks one rule of `crates/reconcile` at a time, and checks that a test of
-//! that crate fails.
+//! `cargo xtask mutants`: breaks one rule of `crates/reconcile` at a time, and checks that a test
+//! of that crate fails.
 //!
 //! Mutations are applied to a copy in `target/mutants`, so the checkout is never modified, even
 //! when the command is killed.
@@ -20,32 +20,102 @@ struct Rule {
     replacement: &'static str,
 }
 
-const fn rule(name: &'static str, file: &'static str, pattern: &'static str, replacement: &'static str) -> Rule {
+const fn rule(
+    name: &'static str,
+    file: &'static str,
+    pattern: &'static str,
+    replacement: &'static str,
+) -> Rule {
     Rule { name, file, pattern, replacement }
 }
 
 /// Section numbers are those of the specification that the code cites.
 const RULES: [Rule; 26] = [
-    rule("4.7.2 delays are 10, 20, 40 s", "job/backoff.rs", "1 << (failures - 1).min(20)", "1 << failures.min(20)"),
-    rule("4.6.4 fails above the limit, not at it", "job/outcome.rs", "if failed > limit ||", "if failed >= limit ||"),
-    rule("4.10 at most 500 uncounted", "job/count.rs", "UNCOUNTED_LIMIT: usize = 500", "UNCOUNTED_LIMIT: usize = 5000"),
-    rule("4.10 a UID is recorded once", "job/count.rs", "if held.contains(uid) {", "if held.contains(\"\") {"),
-    rule("3.3 the terminal condition waits for terminating Pods", "job/sync.rs", "&& self.live.terminating == 0 &&", "&&"),
-    rule("4.9.3 Ignore does not count", "job/failure_policy.rs", "return Verdict::Ignore,", "return Verdict::Count,"),
-    rule("4.9.3 NotIn skips exit code 0", "job/failure_policy.rs", "\"NotIn\" => *code != 0 &&", "\"NotIn\" =>"),
+    rule(
+        "4.7.2 delays are 10, 20, 40 s",
+        "job/backoff.rs",
+        "1 << (failures - 1).min(20)",
+        "1 << failures.min(20)",
+    ),
+    rule(
+        "4.6.4 fails above the limit, not at it",
+        "job/outcome.rs",
+        "if failed > limit ||",
+        "if failed >= limit ||",
+    ),
+    rule(
+        "4.10 at most 500 uncounted",
+        "job/count.rs",
+        "UNCOUNTED_LIMIT: usize = 500",
+        "UNCOUNTED_LIMIT: usize = 5000",
+    ),
+    rule(
+        "4.10 a UID is recorded once",
+        "job/count.rs",
+        "if held.contains(uid) {",
+        "if held.contains(\"\") {",
+    ),
+    rule(
+        "3.3 the terminal condition waits for terminating Pods",
+        "job/sync.rs",
+        "&& self.live.terminating == 0 &&",
+        "&&",
+    ),
+    rule(
+        "4.9.3 Ignore does not count",
+        "job/failure_policy.rs",
+        "return Verdict::Ignore,",
+        "return Verdict::Count,",
+    ),
+    rule(
+        "4.9.3 NotIn skips exit code 0",
+        "job/failure_policy.rs",
+        "\"NotIn\" => *code != 0 &&",
+        "\"NotIn\" =>",
+    ),
     rule(
         "4.9.2 limit + 1 attempts per index",
         "job/per_index.rs",
         "Failures::of(pod).counted >= limit",
         "Failures::of(pod).counted > limit",
     ),
-    rule("4.9.4 reaching succeededCount is enough", "job/success_policy.rs", ".common(&listed) >= wanted", ".common(&listed) > wanted"),
-    rule("4.3 a Job's outcome is recorded before its Pods are stopped", "job/sync.rs", "!seen.active.is_empty()", "seen.active.is_empty()"),
-    rule("4.11 suspension does not reset failure counts", "job/creation.rs", ".or_else(|| before.get(index).copied())", ""),
-    rule("8 owners in a cycle do not wait for each other", "gc.rs", "dependents.iter().all(stays)", "!dependents.is_empty()"),
+    rule(
+        "4.9.4 reaching succeededCount is enough",
+        "job/success_policy.rs",
+        ".common(&listed) >= wanted",
+        ".common(&listed) > wanted",
+    ),
+    rule(
+        "4.3 a Job's outcome is recorded before its Pods are stopped",
+        "job/sync.rs",
+        "!seen.active.is_empty()",
+        "seen.active.is_empty()",
+    ),
+    rule(
+        "4.11 suspension does not reset failure counts",
+        "job/creation.rs",
+        ".or_else(|| before.get(index).copied())",
+        "",
+    ),
+    rule(
+        "8 owners in a cycle do not wait for each other",
+        "gc.rs",
+        "dependents.iter().all(stays)",
+        "!dependents.is_empty()",
+    ),
     rule("4.11 suspension clears startTime", "job/suspend.rs", "status.start_time = None;", ""),
-    rule("4.8.2 a work queue starts no Pods after a success", "job/scaling.rs", "None if succeeded > 0 =>", "None if succeeded > 1 =>"),
-    rule("4.6.5 no deadline while suspended", "job/outcome.rs", ".filter(|_| !suspend::suspended(spec))?", "?"),
+    rule(
+        "4.8.2 a work queue starts no Pods after a success",
+        "job/scaling.rs",
+        "None if succeeded > 0 =>",
+        "None if succeeded > 1 =>",
+    ),
+    rule(
+        "4.6.5 no deadline while suspended",
+        "job/outcome.rs",
+        ".filter(|_| !suspend::suspended(spec))?",
+        "?",
+    ),
     rule(
         "4.9.5 terminating Pods count toward parallelism",
         "job/scaling.rs",
@@ -58,15 +128,50 @@ const RULES: [Rule; 26] = [
         "!deleting && !super::pods::deleting(pod) && selected()",
         "!deleting && selected()",
     ),
-    rule("7.3 Forbid", "cron/mod.rs", "== Some(\"Forbid\") && active()", "== Some(\"Forbidden\") && active()"),
-    rule("7.4 one run for many missed", "cron/missed.rs", "planned: times.latest(first, now).unwrap_or(second)", "planned: second"),
-    rule("7.4 no run before an edit", "cron/mod.rs", "last.max(edit::changed_at(cron_job))", "last.or(edit::changed_at(cron_job))"),
-    rule("7.2 hourly schedules ignore clock changes", "cron/schedule.rs", " if fields.has_fixed_hours()", ""),
-    rule("4.7.1 only ignored disruptions skip the back-off", "job/failure_policy.rs", "disrupted && verdict", "disrupted || verdict"),
-    rule("4.7.4 disruptions do not lengthen the delay", "job/per_index.rs", "saturating_sub(self.disr", "saturating_add(self.disr"),
+    rule(
+        "7.3 Forbid",
+        "cron/mod.rs",
+        "== Some(\"Forbid\") && active()",
+        "== Some(\"Forbidden\") && active()",
+    ),
+    rule(
+        "7.4 one run for many missed",
+        "cron/missed.rs",
+        "planned: times.latest(first, now).unwrap_or(second)",
+        "planned: second",
+    ),
+    rule(
+        "7.4 no run before an edit",
+        "cron/mod.rs",
+        "last.max(edit::changed_at(cron_job))",
+        "last.or(edit::changed_at(cron_job))",
+    ),
+    rule(
+        "7.2 hourly schedules ignore clock changes",
+        "cron/schedule.rs",
+        " if fields.has_fixed_hours()",
+        "",
+    ),
+    rule(
+        "4.7.1 only ignored disruptions skip the back-off",
+        "job/failure_policy.rs",
+        "disrupted && verdict",
+        "disrupted || verdict",
+    ),
+    rule(
+        "4.7.4 disruptions do not lengthen the delay",
+        "job/per_index.rs",
+        "saturating_sub(self.disr",
+        "saturating_add(self.disr",
+    ),
     rule("6 a Job is visible for two seconds", "ttl.rs", "from_secs(3)", "from_secs(2)"),
     rule("6 TTL", "ttl.rs", "if expiry > now {", "if expiry >= now {"),
-    rule("9.7 the protection against mass failure", "node/mod.rs", "outage: lost == seen.len()", "outage: false"),
+    rule(
+        "9.7 the protection against mass failure",
+        "node/mod.rs",
+        "outage: lost == seen.len()",
+        "outage: false",
+    ),
 ];
 
 const SOURCES: &str = "crates/reconcile/src";
@@ -74,7 +179,12 @@ const SOURCES: &str = "crates/reconcile/src";
 impl Rule {
     /// Returns `source` with this rule broken.
     fn mutate(&self, source: &str) -> Result<String> {
-        ensure!(source.matches(self.pattern).count() == 1, "{}: expected exactly one {:?}; update the rule", self.file, self.pattern);
+        ensure!(
+            source.matches(self.pattern).count() == 1,
+            "{}: expected exactly one {:?}; update the rule",
+            self.file,
+            self.pattern
+        );
         Ok(source.replace(self.pattern, self.replacement))
     }
 }
@@ -90,7 +200,12 @@ pub fn main() -> Result<()> {
     for rule in &RULES {
         let survived = copy.with_mutation(rule, || copy.run_tests()).context(rule.name)?;
         survivors += usize::from(survived);
-        println!("| {} | {} | {} |", rule.name, rule.file, if survived { "SURVIVED" } else { "caught" });
+        println!(
+            "| {} | {} | {} |",
+            rule.name,
+            rule.file,
+            if survived { "SURVIVED" } else { "caught" }
+        );
     }
     ensure!(survivors == 0, "{survivors} of {} mutants pass all tests", RULES.len());
     println!("all {} mutants were caught", RULES.len());
@@ -113,11 +228,20 @@ impl CheckoutCopy {
         lock.try_lock().with_context(|| format!("another run is using {}", directory.display()))?;
         let root = directory.join("source");
         if root.exists() {
-            fs::remove_dir_all(&root).with_context(|| format!("failed to remove {}", root.display()))?;
+            fs::remove_dir_all(&root)
+                .with_context(|| format!("failed to remove {}", root.display()))?;
         }
         let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
-        let listing = Command::new("git").args(arguments).current_dir(checkout()).output().context("failed to run git")?;
-        ensure!(listing.status.success(), "git ls-files failed: {}", String::from_utf8_lossy(&listing.stderr));
+        let listing = Command::new("git")
+            .args(arguments)
+            .current_dir(checkout())
+            .output()
+            .context("failed to run git")?;
+        ensure!(
+            listing.status.success(),
+            "git ls-files failed: {}",
+            String::from_utf8_lossy(&listing.stderr)
+        );
         for name in str::from_utf8(&listing.stdout)?.split_terminator('\0') {
             let (from, to) = (checkout().join(name), root.join(name));
             // git also lists deleted files until the deletion is staged.
@@ -132,17 +256,23 @@ impl CheckoutCopy {
     /// Calls `action` while `rule` is broken in the copy.
     fn with_mutation<T>(&self, rule: &Rule, action: impl FnOnce() -> Result<T>) -> Result<T> {
         let path = self.root.join(SOURCES).join(rule.file);
-        let source = fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        let source = fs::read_to_string(&path)
+            .with_context(|| format!("failed to read {}", path.display()))?;
         fs::write(&path, rule.mutate(&source)?)?;
         let outcome = action();
         fs::write(&path, source)?;
         outcome
     }
 
-    /// Returns whether the crate's unit tests pass. A build failure is an error, not a caught mutant.
+    /// Returns whether the crate's unit tests pass. A build failure is an error, not a caught
+    /// mutant.
     fn run_tests(&self) -> Result<bool> {
         let build = self.run_cargo_test(&["--no-run"])?;
-        ensure!(build.status.success(), "failed to build piecework-reconcile:\n{}", String::from_utf8_lossy(&build.stderr));
+        ensure!(
+            build.status.success(),
+            "failed to build piecework-reconcile:\n{}",
+            String::from_utf8_lossy(&build.stderr)
+        );
         Ok(self.run_cargo_test(&[])?.status.success())
     }
 
@@ -167,9 +297,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let copy = CheckoutCopy::create(directory.path()).unwrap();
         for rule in &RULES {
-            let read = |root: &Path| fs::read_to_string(root.join(SOURCES).join(rule.file)).unwrap();
+            let read =
+                |root: &Path| fs::read_to_string(root.join(SOURCES).join(rule.file)).unwrap();
             let original = read(&checkout());
-            let (in_checkout, in_copy) = copy.with_mutation(rule, || Ok((read(&checkout()), read(&copy.root)))).unwrap();
+            let (in_checkout, in_copy) =
+                copy.with_mutation(rule, || Ok((read(&checkout()), read(&copy.root)))).unwrap();
             assert!(in_checkout == original && in_copy != original, "{}", rule.name);
             assert!(read(&copy.root) == original, "{} was not reverted", rule.name);
         }

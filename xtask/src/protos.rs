@@ -19,7 +19,8 @@ const TARGETS: [(&str, &str); 2] = [
 /// Regenerates every file in [`TARGETS`].
 pub fn main() -> Result<()> {
     for (schema, output) in TARGETS {
-        fs::write(workspace_root().join(output), generate(schema)?).with_context(|| format!("failed to write {output}"))?;
+        fs::write(workspace_root().join(output), generate(schema)?)
+            .with_context(|| format!("failed to write {output}"))?;
     }
     Ok(())
 }
@@ -29,14 +30,19 @@ fn workspace_root() -> PathBuf {
 }
 
 fn generate(schema: &str) -> Result<String> {
-    let descriptors = protox::compile([schema], [workspace_root()]).with_context(|| format!("failed to compile {schema}"))?;
-    let requests = descriptors.file.into_iter().map(|file| (Module::from_protobuf_package_name(file.package()), file));
+    let descriptors = protox::compile([schema], [workspace_root()])
+        .with_context(|| format!("failed to compile {schema}"))?;
+    let requests = descriptors
+        .file
+        .into_iter()
+        .map(|file| (Module::from_protobuf_package_name(file.package()), file));
     let modules = Config::new()
         .btree_map(["."])
         // `Bytes` lets the store share these buffers instead of copying them.
         .bytes([".etcdserverpb.KeyValue", ".etcdserverpb.PutRequest.value"])
         .generate(requests.collect())?;
-    let code = modules.into_values().next().with_context(|| format!("{schema} defines no messages"))?;
+    let code =
+        modules.into_values().next().with_context(|| format!("{schema} defines no messages"))?;
     Ok(format!("//! Do not edit. Change `{schema}` and run `cargo xtask protos`.\n{code}"))
 }
 
@@ -48,7 +54,10 @@ mod tests {
     fn generated_code_is_current() {
         for (schema, output) in TARGETS {
             let checked_in = fs::read_to_string(workspace_root().join(output)).unwrap();
-            assert!(checked_in == generate(schema).unwrap(), "{output} is stale; run `cargo xtask protos`");
+            assert!(
+                checked_in == generate(schema).unwrap(),
+                "{output} is stale; run `cargo xtask protos`"
+            );
         }
     }
 }

@@ -9,9 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};
 
-use crate::extra_field_numbers::EXTRA_FIELD_NUMBERS;
-use crate::field_numbers::{Messages, normalize};
-use crate::zero_values::zero_is_absent;
+use crate::{
+    extra_field_numbers::EXTRA_FIELD_NUMBERS,
+    field_numbers::{Messages, normalize},
+    zero_values::zero_is_absent,
+};
 
 /// The kinds to include, by definition prefix. Their list kinds are included where they exist.
 const ROOTS: &[(&str, &[&str])] = &[
@@ -47,12 +49,27 @@ const ROOTS: &[(&str, &[&str])] = &[
     ("io.k8s.api.authentication.v1.", &["TokenRequest", "TokenReview", "SelfSubjectReview"]),
     (
         "io.k8s.api.authorization.v1.",
-        &["SubjectAccessReview", "LocalSubjectAccessReview", "SelfSubjectAccessReview", "SelfSubjectRulesReview"],
+        &[
+            "SubjectAccessReview",
+            "LocalSubjectAccessReview",
+            "SelfSubjectAccessReview",
+            "SelfSubjectRulesReview",
+        ],
     ),
     ("io.k8s.api.autoscaling.v1.", &["Scale"]),
     ("io.k8s.api.discovery.v1.", &["EndpointSlice"]),
     ("io.k8s.api.storage.v1.", &["StorageClass"]),
-    ("io.k8s.apimachinery.pkg.apis.meta.v1.", &["DeleteOptions", "Status", "LabelSelector", "APIGroup", "APIGroupList", "APIResourceList"]),
+    (
+        "io.k8s.apimachinery.pkg.apis.meta.v1.",
+        &[
+            "DeleteOptions",
+            "Status",
+            "LabelSelector",
+            "APIGroup",
+            "APIGroupList",
+            "APIResourceList",
+        ],
+    ),
 ];
 
 /// Definitions that are values on the wire rather than messages with fields of their own.
@@ -115,12 +132,17 @@ pub fn run(definitions: &Value, messages: &Messages) -> Result<Output> {
         let definition = convert_definition(name, source, messages, &groups, &mut without_number)?;
         structure.push(format!("{}:{}", json!(name), definition));
     }
-    let rows: Vec<String> = described.iter().map(|(name, row)| format!("{}:{row}", json!(name))).collect();
+    let rows: Vec<String> =
+        described.iter().map(|(name, row)| format!("{}:{row}", json!(name))).collect();
     let text_rows: Vec<String> = texts.iter().map(|t| json!(t).to_string()).collect();
     Ok(Output {
         definitions: structure.len(),
         structure: format!("{{\n{}\n}}\n", structure.join(",\n")),
-        descriptions: format!("{{\"definitions\":{{\n{}\n}},\"texts\":[\n{}\n]}}\n", rows.join(",\n"), text_rows.join(",\n")),
+        descriptions: format!(
+            "{{\"definitions\":{{\n{}\n}},\"texts\":[\n{}\n]}}\n",
+            rows.join(",\n"),
+            text_rows.join(",\n")
+        ),
         without_number,
     })
 }
@@ -179,7 +201,8 @@ fn convert_definition(
     without_number: &mut Vec<String>,
 ) -> Result<Value> {
     let mut fields = Map::new();
-    let required: Vec<&str> = source["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let required: Vec<&str> =
+        source["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     for (field, property) in sorted(&source["properties"]) {
         let kind = type_name(property).with_context(|| format!("{name}.{field}"))?;
         let mut row = Map::new();
@@ -197,7 +220,9 @@ fn convert_definition(
         ];
         copy_extensions(property, &extensions, &mut row);
         let mut visited = Vec::new();
-        match number_path(name, field, messages, &mut visited).or_else(|| extra_field_number(name, field)) {
+        match number_path(name, field, messages, &mut visited)
+            .or_else(|| extra_field_number(name, field))
+        {
             Some((path, message)) => {
                 row.insert("number".into(), json!(path));
                 // A list as a map value needs a message around it on the wire.
@@ -205,7 +230,9 @@ fn convert_definition(
                     row.insert("wrapped".into(), json!(true));
                 }
             }
-            None if field != "apiVersion" && field != "kind" => without_number.push(format!("{name}.{field}")),
+            None if field != "apiVersion" && field != "kind" => {
+                without_number.push(format!("{name}.{field}"))
+            }
             None => {}
         }
         if !is_required && zero_is_absent(name, field, &kind) {
@@ -225,7 +252,11 @@ fn convert_definition(
     if !kinds.is_empty() {
         row.insert("kinds".into(), Value::Array(kinds));
     }
-    copy_extensions(source, &[("mapType", "x-kubernetes-map-type"), ("unions", "x-kubernetes-unions")], &mut row);
+    copy_extensions(
+        source,
+        &[("mapType", "x-kubernetes-map-type"), ("unions", "x-kubernetes-unions")],
+        &mut row,
+    );
     Ok(Value::Object(row))
 }
 
@@ -243,9 +274,13 @@ fn copy_extensions(source: &Value, extensions: &[(&str, &str)], row: &mut Map<St
 fn type_name(property: &Value) -> Result<String> {
     if let Some(reference) = property["$ref"].as_str() {
         let name = reference.trim_start_matches("#/$defs/");
-        return Ok(SCALAR_TYPES.iter().find(|(value, _)| *value == name).map_or_else(|| format!("#{name}"), |(_, kind)| (*kind).to_owned()));
+        return Ok(SCALAR_TYPES
+            .iter()
+            .find(|(value, _)| *value == name)
+            .map_or_else(|| format!("#{name}"), |(_, kind)| (*kind).to_owned()));
     }
-    let plain_type = property["type"].as_str().or_else(|| property["type"][0].as_str()).context("no type")?;
+    let plain_type =
+        property["type"].as_str().or_else(|| property["type"][0].as_str()).context("no type")?;
     Ok(match (plain_type, property["format"].as_str()) {
         ("string", Some("byte")) => "bytes".to_owned(),
         ("string", None) => "string".to_owned(),
@@ -262,7 +297,12 @@ fn type_name(property: &Value) -> Result<String> {
 
 /// Returns the field numbers that lead to a field. There are several if JSON flattens a nested
 /// message, such as `Volume.volumeSource`.
-fn number_path(message: &str, field: &str, messages: &Messages, visited: &mut Vec<String>) -> Option<(Vec<u32>, Option<String>)> {
+fn number_path(
+    message: &str,
+    field: &str,
+    messages: &Messages,
+    visited: &mut Vec<String>,
+) -> Option<(Vec<u32>, Option<String>)> {
     let message = &message.to_ascii_lowercase();
     if visited.contains(message) {
         return None;
@@ -290,7 +330,13 @@ fn extra_field_number(definition: &str, field: &str) -> Option<(Vec<u32>, Option
 }
 
 /// Nested messages that JSON inlines into their parent, named as by `field_numbers::normalize`.
-const FLATTENED: &[&str] = &["volumesource", "persistentvolumesource", "handler", "ephemeralcontainercommon", "localobjectreference"];
+const FLATTENED: &[&str] = &[
+    "volumesource",
+    "persistentvolumesource",
+    "handler",
+    "ephemeralcontainercommon",
+    "localobjectreference",
+];
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -304,7 +350,13 @@ mod tests {
             (json!({"type": ["string", "null"]}), "string"),
             (json!({"type": "string", "format": "byte"}), "bytes"),
             (json!({"type": "array", "items": {"$ref": "#/$defs/io.k8s.A"}}), "[]#io.k8s.A"),
-            (json!({"type": "object", "additionalProperties": {"type": "array", "items": {"type": "string"}}}), "{}[]string"),
+            (
+                json!({
+                    "type": "object",
+                    "additionalProperties": {"type": "array", "items": {"type": "string"}},
+                }),
+                "{}[]string",
+            ),
             (json!({"$ref": "#/$defs/io.k8s.apimachinery.pkg.apis.meta.v1.Time"}), "time"),
         ];
         for (property, expected) in rows {
@@ -315,13 +367,21 @@ mod tests {
 
     #[test]
     fn a_field_of_a_flattened_message_has_a_path() {
-        let field =
-            |name: &str, number, message: Option<&str>| WireField { normalized_name: name.into(), number, message: message.map(Into::into) };
+        let field = |name: &str, number, message: Option<&str>| WireField {
+            normalized_name: name.into(),
+            number,
+            message: message.map(Into::into),
+        };
         let messages = Messages::from([
-            ("io.k8s.volume".to_owned(), vec![field("name", 1, None), field("volumesource", 2, Some("io.k8s.volumesource"))]),
+            (
+                "io.k8s.volume".to_owned(),
+                vec![field("name", 1, None), field("volumesource", 2, Some("io.k8s.volumesource"))],
+            ),
             ("io.k8s.volumesource".to_owned(), vec![field("emptydir", 7, Some("io.k8s.emptydir"))]),
         ]);
-        let path = |name: &str| number_path("io.k8s.Volume", name, &messages, &mut Vec::new()).map(|(path, _)| path);
+        let path = |name: &str| {
+            number_path("io.k8s.Volume", name, &messages, &mut Vec::new()).map(|(path, _)| path)
+        };
         assert_eq!(path("name"), Some(vec![1]));
         assert_eq!(path("emptyDir"), Some(vec![2, 7]));
         assert_eq!(path("other"), None);

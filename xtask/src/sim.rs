@@ -39,7 +39,11 @@ struct Totals {
 
 pub fn main(options: Options) -> Result<()> {
     if let Ok(filter) = std::env::var("RUST_LOG") {
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().init();
+        tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(std::io::stderr)
+            .without_time()
+            .init();
     }
     let fixture = Arc::new(Fixture::new().map_err(anyhow::Error::msg)?);
     let first = options.first.unwrap_or(1);

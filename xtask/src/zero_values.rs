@@ -154,7 +154,13 @@ pub fn zero_is_absent(definition: &str, field: &str, scalar: &str) -> bool {
     match scalar {
         "string" => !KEPT_STRINGS.contains(&(short, field)),
         "int32" | "int64" => INTEGERS.contains(&field) && short != "ClientIPConfig",
-        "bool" => BOOLEANS.contains(&field) && !matches!((short, field), ("AzureDiskVolumeSource" | "CSIVolumeSource", "readOnly")),
+        "bool" => {
+            BOOLEANS.contains(&field)
+                && !matches!(
+                    (short, field),
+                    ("AzureDiskVolumeSource" | "CSIVolumeSource", "readOnly")
+                )
+        }
         _ => false,
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! The defaults are defined by the Job controller.
 
-use crate::duration;
 use jiff::SignedDuration;
+
+use crate::duration;
 
 /// Delay after the first failure. It doubles with each further failure.
 pub const BASE_ANNOTATION: &str = "piecework.dev/backoff-base";
@@ -11,7 +12,8 @@ pub const BASE_ANNOTATION: &str = "piecework.dev/backoff-base";
 pub const CAP_ANNOTATION: &str = "piecework.dev/backoff-cap";
 
 /// Validation message for an invalid delay.
-pub const INVALID_DELAY_MESSAGE: &str = "must be a duration above zero, such as 500ms, 10s, 6m or 1h30m";
+pub const INVALID_DELAY_MESSAGE: &str =
+    "must be a duration above zero, such as 500ms, 10s, 6m or 1h30m";
 
 /// Parses a delay. Returns `None` if it is malformed or not positive.
 pub fn parse_delay(text: &str) -> Option<SignedDuration> {
@@ -24,8 +26,14 @@ mod tests {
 
     #[test]
     fn parses_delays() {
-        for (text, milliseconds) in [("500ms", 500), ("10s", 10_000), ("1h30m", 5_400_000), ("1.5s", 1500), ("0s1ms", 1)] {
-            assert_eq!(parse_delay(text), Some(SignedDuration::from_millis(milliseconds)), "{text}");
+        for (text, milliseconds) in
+            [("500ms", 500), ("10s", 10_000), ("1h30m", 5_400_000), ("1.5s", 1500), ("0s1ms", 1)]
+        {
+            assert_eq!(
+                parse_delay(text),
+                Some(SignedDuration::from_millis(milliseconds)),
+                "{text}"
+            );
         }
         for text in ["", "0", "0s", "0ms", "-1s", "10", "1d", "tens"] {
             assert_eq!(parse_delay(text), None, "{text}");

@@ -20,12 +20,16 @@ const RENAMED_FIELDS: &[(&str, &str)] = &[
 
 /// Converts a core Event to `events.k8s.io/v1`.
 pub fn to_events(event: Value) -> Value {
-    rename_fields(event, API_VERSION, |name| RENAMED_FIELDS.iter().find(|(core, _)| *core == name).map(|(_, new)| *new))
+    rename_fields(event, API_VERSION, |name| {
+        RENAMED_FIELDS.iter().find(|(core, _)| *core == name).map(|(_, new)| *new)
+    })
 }
 
 /// Converts an `events.k8s.io/v1` Event to core `v1`.
 pub fn to_core(event: Value) -> Value {
-    rename_fields(event, "v1", |name| RENAMED_FIELDS.iter().find(|(_, new)| *new == name).map(|(core, _)| *core))
+    rename_fields(event, "v1", |name| {
+        RENAMED_FIELDS.iter().find(|(_, new)| *new == name).map(|(core, _)| *core)
+    })
 }
 
 /// Returns true if the object's API version is `events.k8s.io/v1`.
@@ -33,7 +37,11 @@ pub fn is_events(object: &Value) -> bool {
     object["apiVersion"] == API_VERSION
 }
 
-fn rename_fields(event: Value, api_version: &str, name: impl Fn(&str) -> Option<&'static str>) -> Value {
+fn rename_fields(
+    event: Value,
+    api_version: &str,
+    name: impl Fn(&str) -> Option<&'static str>,
+) -> Value {
     let Value::Object(fields) = event else { return event };
     let mut converted = Map::new();
     for (field, value) in fields {
@@ -52,17 +60,40 @@ mod tests {
 
     #[test]
     fn round_trips() {
-        let core = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e", "namespace": "n"}, "involvedObject": {"kind": "Pod"}, "message": "m",
-            "reason": "r", "type": "Normal", "source": {"component": "c"}, "count": 2, "firstTimestamp": "t", "lastTimestamp": "u", "eventTime": null,
-            "reportingComponent": "rc", "reportingInstance": "ri", "series": {"count": 2}, "action": "a", "related": {"kind": "Node"}});
+        let core = json!({
+            "apiVersion": "v1",
+            "kind": "Event",
+            "metadata": {"name": "e", "namespace": "n"},
+            "involvedObject": {"kind": "Pod"},
+            "message": "m",
+            "reason": "r",
+            "type": "Normal",
+            "source": {"component": "c"},
+            "count": 2,
+            "firstTimestamp": "t",
+            "lastTimestamp": "u",
+            "eventTime": null,
+            "reportingComponent": "rc",
+            "reportingInstance": "ri",
+            "series": {"count": 2},
+            "action": "a",
+            "related": {"kind": "Node"},
+        });
         let new = to_events(core.clone());
         assert!(is_events(&new) && !is_events(&core));
-        for (field, value) in
-            [("note", "m"), ("reportingController", "rc"), ("deprecatedFirstTimestamp", "t"), ("reason", "r"), ("action", "a")]
-        {
+        for (field, value) in [
+            ("note", "m"),
+            ("reportingController", "rc"),
+            ("deprecatedFirstTimestamp", "t"),
+            ("reason", "r"),
+            ("action", "a"),
+        ] {
             assert_eq!(new[field], value, "{field}");
         }
-        assert_eq!((&new["regarding"]["kind"], &new["deprecatedCount"], &new["message"]), (&json!("Pod"), &json!(2), &Value::Null));
+        assert_eq!(
+            (&new["regarding"]["kind"], &new["deprecatedCount"], &new["message"]),
+            (&json!("Pod"), &json!(2), &Value::Null)
+        );
         assert_eq!(to_core(new), core);
     }
 }

@@ -1,19 +1,25 @@
 //! Matches typed `LabelSelector`s against label maps. An unknown operator matches nothing.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 /// Returns true if `selector` matches `labels`. `None` matches nothing and an empty selector
 /// matches everything (API reference, LabelSelector).
-pub fn matches(selector: Option<&LabelSelector>, labels: Option<&BTreeMap<String, String>>) -> bool {
+pub fn matches(
+    selector: Option<&LabelSelector>,
+    labels: Option<&BTreeMap<String, String>>,
+) -> bool {
     let Some(selector) = selector else { return false };
     let value = |key: &str| labels.and_then(|labels| labels.get(key));
     selector.match_labels.iter().flatten().all(|(key, expected)| value(key) == Some(expected))
-        && selector
-            .match_expressions
-            .iter()
-            .flatten()
-            .all(|term| matches_requirement(&term.operator, term.values.as_deref().unwrap_or_default(), value(&term.key).map(String::as_str)))
+        && selector.match_expressions.iter().flatten().all(|term| {
+            matches_requirement(
+                &term.operator,
+                term.values.as_deref().unwrap_or_default(),
+                value(&term.key).map(String::as_str),
+            )
+        })
 }
 
 /// Evaluates one requirement against a label whose value is `actual`.
@@ -30,8 +36,9 @@ pub(crate) fn matches_requirement(operator: &str, values: &[String], actual: Opt
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
+
+    use super::*;
 
     #[test]
     fn operators() {
@@ -57,7 +64,11 @@ mod tests {
                     values: Some(values.iter().map(|v| (*v).to_owned()).collect()),
                 }]),
             };
-            assert_eq!(matches(Some(&selector), Some(&labels)), expected, "{key} {operator} {values:?}");
+            assert_eq!(
+                matches(Some(&selector), Some(&labels)),
+                expected,
+                "{key} {operator} {values:?}"
+            );
         }
         assert!(!matches(None, Some(&labels)));
         assert!(matches(Some(&LabelSelector::default()), None));

@@ -1,7 +1,7 @@
 //! Kubernetes API semantics as pure functions: decoding, defaulting, validation and patching.
 //!
-//! An object is a [`piecework_json::Value`] that was checked against the schema when it was decoded.
-//! The crate performs no I/O; callers pass in the current time and any related objects.
+//! An object is a [`piecework_json::Value`] that was checked against the schema when it was
+//! decoded. The crate performs no I/O; callers pass in the current time and any related objects.
 //!
 //! | Area | Modules |
 //! |---|---|

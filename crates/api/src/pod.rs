@@ -58,24 +58,49 @@ pub fn node(pod: &Pod) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn reads_pod_state() {
-        let ready = |status: &str| json!([{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": status}]);
+        let ready = |status: &str| {
+            json!([
+                {"type": "Initialized", "status": "True"},
+                {"type": "Ready", "status": status}
+            ])
+        };
         // (node, status, phase, terminal, ready)
         let rows = [
             (Value::Null, Value::Null, "Pending", false, false),
             (json!(""), json!({}), "Pending", false, false),
-            (json!("n"), json!({"phase": "Running", "conditions": ready("True")}), "Running", false, true),
-            (json!("n"), json!({"phase": "Running", "conditions": ready("False")}), "Running", false, false),
+            (
+                json!("n"),
+                json!({"phase": "Running", "conditions": ready("True")}),
+                "Running",
+                false,
+                true,
+            ),
+            (
+                json!("n"),
+                json!({"phase": "Running", "conditions": ready("False")}),
+                "Running",
+                false,
+                false,
+            ),
             (json!("n"), json!({"phase": "Succeeded"}), "Succeeded", true, false),
             (json!("n"), json!({"phase": "Failed"}), "Failed", true, false),
         ];
         for (name, status, expected, terminal, expected_ready) in rows {
-            let pod: Pod = piecework_json::from_value(&json!({"spec": {"containers": [], "nodeName": name}, "status": status})).unwrap();
-            assert_eq!((phase(&pod), has_terminated(&pod), is_ready(&pod)), (expected, terminal, expected_ready), "{status}");
+            let pod: Pod = piecework_json::from_value(
+                &json!({"spec": {"containers": [], "nodeName": name}, "status": status}),
+            )
+            .unwrap();
+            assert_eq!(
+                (phase(&pod), has_terminated(&pod), is_ready(&pod)),
+                (expected, terminal, expected_ready),
+                "{status}"
+            );
             assert_eq!(node(&pod), name.as_str().filter(|name| !name.is_empty()));
         }
     }

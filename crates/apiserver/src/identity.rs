@@ -39,7 +39,11 @@ impl Identity {
     /// Creates an identity from a user name and groups.
     #[must_use]
     pub fn new(user: impl Into<String>, groups: &[&str]) -> Self {
-        Identity { user: user.into(), groups: groups.iter().map(|group| (*group).to_owned()).collect(), ..Identity::default() }
+        Identity {
+            user: user.into(),
+            groups: groups.iter().map(|group| (*group).to_owned()).collect(),
+            ..Identity::default()
+        }
     }
 
     pub(crate) fn anonymous() -> Self {
@@ -83,5 +87,8 @@ pub(crate) fn is_superuser(identity: &Identity) -> bool {
 
 /// Returns the node name if `identity` is a node agent.
 pub(crate) fn node_name(identity: &Identity) -> Option<&str> {
-    identity.user.strip_prefix(NODE_USER_PREFIX).filter(|name| !name.is_empty() && identity.in_group(NODES_GROUP))
+    identity
+        .user
+        .strip_prefix(NODE_USER_PREFIX)
+        .filter(|name| !name.is_empty() && identity.in_group(NODES_GROUP))
 }

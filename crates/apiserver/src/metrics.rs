@@ -15,7 +15,8 @@ use prometheus_client::{
 use crate::request::{path::Target, verb::Verb};
 
 /// Upper bounds of the duration histogram, in seconds.
-const BOUNDS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0, 60.0];
+const BOUNDS: [f64; 12] =
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0, 60.0];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
@@ -61,7 +62,14 @@ fn labels(target: &Target, verb: Verb) -> Labels {
             subresource: String::new(),
             scope: "resource",
         },
-        _ => Labels { verb, group: "", version: "", resource: "", subresource: String::new(), scope: "" },
+        _ => Labels {
+            verb,
+            group: "",
+            version: "",
+            resource: "",
+            subresource: String::new(),
+            scope: "",
+        },
     }
 }
 
@@ -98,7 +106,11 @@ impl Metrics {
     pub(crate) fn text(&self, revision: Option<u64>) -> String {
         let mut text = encode(&self.registry);
         if let Some(revision) = revision {
-            text += &encode_gauge("piecework_store_revision", "Revision of the latest committed transaction", revision);
+            text += &encode_gauge(
+                "piecework_store_revision",
+                "Revision of the latest committed transaction",
+                revision,
+            );
         }
         text
     }

@@ -68,7 +68,10 @@ mod tests {
 
     #[test]
     fn other_tasks_keep_running() {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("build runtime");
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .build()
+            .expect("build runtime");
         for whole_request in [true, false] {
             let (sender, receiver) = mpsc::channel();
             let computing = runtime.spawn(async move {
@@ -77,7 +80,11 @@ mod tests {
                     tokio::spawn(async move { sender.send(()) });
                     receiver.recv_timeout(Duration::from_secs(60))
                 };
-                if whole_request { run(Box::pin(enable().map(|()| work()))).await } else { compute(100_000, work) }
+                if whole_request {
+                    run(Box::pin(enable().map(|()| work()))).await
+                } else {
+                    compute(100_000, work)
+                }
             });
             assert!(matches!(runtime.block_on(computing), Ok(Ok(()))), "{whole_request}");
         }

@@ -31,7 +31,11 @@ impl Identifiers {
     /// A random UUID for `metadata.uid` and `Audit-Id`.
     pub(crate) fn uid(&self) -> String {
         let bytes = self.draw(|random| random.random::<[u8; 16]>());
-        uuid::Builder::from_random_bytes(bytes).into_uuid().hyphenated().encode_lower(&mut uuid::Uuid::encode_buffer()).to_owned()
+        uuid::Builder::from_random_bytes(bytes)
+            .into_uuid()
+            .hyphenated()
+            .encode_lower(&mut uuid::Uuid::encode_buffer())
+            .to_owned()
     }
 
     /// Five indices into the alphabet of generated names.

@@ -39,7 +39,8 @@ pub(crate) struct KindStrategy {
 
 impl KindStrategy {
     pub(crate) fn for_kind(kind: &Kind) -> &'static Self {
-        let row = STRATEGIES.iter().find(|(group, name, _)| *name == kind.kind && *group == kind.group);
+        let row =
+            STRATEGIES.iter().find(|(group, name, _)| *name == kind.kind && *group == kind.group);
         row.map_or(&DEFAULT, |(_, _, strategy)| strategy)
     }
 }
@@ -61,10 +62,16 @@ const DEFAULT: KindStrategy = KindStrategy {
     create_action: None,
 };
 
-const WORKLOAD: KindStrategy = KindStrategy { pod_security: Some(PodSecurity::Template("/spec/template")), ..DEFAULT };
+const WORKLOAD: KindStrategy =
+    KindStrategy { pod_security: Some(PodSecurity::Template("/spec/template")), ..DEFAULT };
 
-const EVENT: KindStrategy =
-    KindStrategy { quota: QuotaPolicy::Exempt, relaxed_durability: true, converted_on_read: true, garbage_collected: false, ..DEFAULT };
+const EVENT: KindStrategy = KindStrategy {
+    quota: QuotaPolicy::Exempt,
+    relaxed_durability: true,
+    converted_on_read: true,
+    garbage_collected: false,
+    ..DEFAULT
+};
 
 /// Rows of API group, kind and strategy.
 static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
@@ -91,7 +98,11 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         },
     ),
     ("", "PersistentVolume", KindStrategy { admission: &[Plugin::VolumeProtection], ..DEFAULT }),
-    ("", "PersistentVolumeClaim", KindStrategy { admission: &[Plugin::LimitRanger, Plugin::VolumeClaim], ..DEFAULT }),
+    (
+        "",
+        "PersistentVolumeClaim",
+        KindStrategy { admission: &[Plugin::LimitRanger, Plugin::VolumeClaim], ..DEFAULT },
+    ),
     (
         "",
         "Pod",
@@ -116,43 +127,108 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
     (
         "",
         "Service",
-        KindStrategy { admission: &[Plugin::ClusterIp, Plugin::NodePort], proxy_target: Some(ProxyTarget::ServiceEndpoint), ..DEFAULT },
+        KindStrategy {
+            admission: &[Plugin::ClusterIp, Plugin::NodePort],
+            proxy_target: Some(ProxyTarget::ServiceEndpoint),
+            ..DEFAULT
+        },
     ),
-    ("batch", "CronJob", KindStrategy { pod_security: Some(PodSecurity::Template("/spec/jobTemplate/spec/template")), ..DEFAULT }),
+    (
+        "batch",
+        "CronJob",
+        KindStrategy {
+            pod_security: Some(PodSecurity::Template("/spec/jobTemplate/spec/template")),
+            ..DEFAULT
+        },
+    ),
     ("batch", "Job", KindStrategy { default_orphan_warning: Some(JOB_ORPHAN_WARNING), ..WORKLOAD }),
-    ("certificates.k8s.io", "CertificateSigningRequest", KindStrategy { admission: &[Plugin::CertificateRequest], ..DEFAULT }),
-    ("coordination.k8s.io", "Lease", KindStrategy { relaxed_durability: true, node_restriction: Some(NodeRestriction::Lease), ..DEFAULT }),
+    (
+        "certificates.k8s.io",
+        "CertificateSigningRequest",
+        KindStrategy { admission: &[Plugin::CertificateRequest], ..DEFAULT },
+    ),
+    (
+        "coordination.k8s.io",
+        "Lease",
+        KindStrategy {
+            relaxed_durability: true,
+            node_restriction: Some(NodeRestriction::Lease),
+            ..DEFAULT
+        },
+    ),
     ("events.k8s.io", "Event", EVENT),
-    ("rbac.authorization.k8s.io", "ClusterRole", KindStrategy { escalation_check: Some(EscalationCheck::ClusterRole), ..DEFAULT }),
-    ("rbac.authorization.k8s.io", "ClusterRoleBinding", KindStrategy { escalation_check: Some(EscalationCheck::Binding), ..DEFAULT }),
-    ("rbac.authorization.k8s.io", "Role", KindStrategy { escalation_check: Some(EscalationCheck::Role), ..DEFAULT }),
-    ("rbac.authorization.k8s.io", "RoleBinding", KindStrategy { escalation_check: Some(EscalationCheck::Binding), ..DEFAULT }),
+    (
+        "rbac.authorization.k8s.io",
+        "ClusterRole",
+        KindStrategy { escalation_check: Some(EscalationCheck::ClusterRole), ..DEFAULT },
+    ),
+    (
+        "rbac.authorization.k8s.io",
+        "ClusterRoleBinding",
+        KindStrategy { escalation_check: Some(EscalationCheck::Binding), ..DEFAULT },
+    ),
+    (
+        "rbac.authorization.k8s.io",
+        "Role",
+        KindStrategy { escalation_check: Some(EscalationCheck::Role), ..DEFAULT },
+    ),
+    (
+        "rbac.authorization.k8s.io",
+        "RoleBinding",
+        KindStrategy { escalation_check: Some(EscalationCheck::Binding), ..DEFAULT },
+    ),
     (
         "scheduling.k8s.io",
         "PriorityClass",
-        KindStrategy { admission: &[Plugin::SingleDefaultPriority], deny_deletion: protect_system_priority_classes, ..DEFAULT },
+        KindStrategy {
+            admission: &[Plugin::SingleDefaultPriority],
+            deny_deletion: protect_system_priority_classes,
+            ..DEFAULT
+        },
     ),
     ("", "Binding", KindStrategy { create_action: Some(CreateAction::Bind), ..DEFAULT }),
-    ("authentication.k8s.io", "SelfSubjectReview", KindStrategy { create_action: Some(CreateAction::ReviewSelf), ..DEFAULT }),
-    ("authentication.k8s.io", "TokenReview", KindStrategy { create_action: Some(CreateAction::ReviewToken), ..DEFAULT }),
+    (
+        "authentication.k8s.io",
+        "SelfSubjectReview",
+        KindStrategy { create_action: Some(CreateAction::ReviewSelf), ..DEFAULT },
+    ),
+    (
+        "authentication.k8s.io",
+        "TokenReview",
+        KindStrategy { create_action: Some(CreateAction::ReviewToken), ..DEFAULT },
+    ),
     (
         "authorization.k8s.io",
         "LocalSubjectAccessReview",
         KindStrategy { create_action: Some(CreateAction::ReviewSubjectAccess), ..DEFAULT },
     ),
-    ("authorization.k8s.io", "SelfSubjectAccessReview", KindStrategy { create_action: Some(CreateAction::ReviewOwnAccess), ..DEFAULT }),
-    ("authorization.k8s.io", "SelfSubjectRulesReview", KindStrategy { create_action: Some(CreateAction::ReviewOwnRules), ..DEFAULT }),
-    ("authorization.k8s.io", "SubjectAccessReview", KindStrategy { create_action: Some(CreateAction::ReviewSubjectAccess), ..DEFAULT }),
+    (
+        "authorization.k8s.io",
+        "SelfSubjectAccessReview",
+        KindStrategy { create_action: Some(CreateAction::ReviewOwnAccess), ..DEFAULT },
+    ),
+    (
+        "authorization.k8s.io",
+        "SelfSubjectRulesReview",
+        KindStrategy { create_action: Some(CreateAction::ReviewOwnRules), ..DEFAULT },
+    ),
+    (
+        "authorization.k8s.io",
+        "SubjectAccessReview",
+        KindStrategy { create_action: Some(CreateAction::ReviewSubjectAccess), ..DEFAULT },
+    ),
 ];
 
-const ENDPOINTS_WARNING: &str = "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice";
+const ENDPOINTS_WARNING: &str =
+    "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice";
 const JOB_ORPHAN_WARNING: &str = "child pods are preserved by default when jobs are deleted; set \
     propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this \
     warning";
 
 /// Protects the namespaces listed in spec/api.md 10.
 fn protect_system_namespaces(name: &str) -> Option<&'static str> {
-    matches!(name, "default" | "kube-system" | "kube-public").then_some("this namespace may not be deleted")
+    matches!(name, "default" | "kube-system" | "kube-public")
+        .then_some("this namespace may not be deleted")
 }
 
 fn protect_system_priority_classes(name: &str) -> Option<&'static str> {
@@ -262,7 +338,10 @@ mod tests {
         for (group, name, strategy) in STRATEGIES {
             let mut served = kinds::served().chain(kinds::create_only());
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
-            assert!(std::ptr::eq(KindStrategy::for_kind(kind), strategy), "duplicate row for {name}");
+            assert!(
+                std::ptr::eq(KindStrategy::for_kind(kind), strategy),
+                "duplicate row for {name}"
+            );
         }
     }
 

@@ -6,9 +6,24 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 /// Each layer with the layers that it may import. These must come later in the list.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("server", &["transport", "handlers", "registry", "admission", "flow_control", "authz", "authn", "storage"]),
+    (
+        "server",
+        &[
+            "transport",
+            "handlers",
+            "registry",
+            "admission",
+            "flow_control",
+            "authz",
+            "authn",
+            "storage",
+        ],
+    ),
     ("transport", &["handlers", "flow_control", "authz", "authn", "codec"]),
-    ("handlers", &["registry", "admission", "watch", "flow_control", "authz", "authn", "codec", "storage"]),
+    (
+        "handlers",
+        &["registry", "admission", "watch", "flow_control", "authz", "authn", "codec", "storage"],
+    ),
     ("registry", &["admission", "authz", "storage"]),
     ("admission", &["authz", "authn", "storage"]),
     ("watch", &["flow_control", "codec", "storage"]),
@@ -20,8 +35,19 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Modules that every layer may import. Each may import only those that follow it.
-const LEAVES: &[&str] =
-    &["metrics", "pki", "request", "clock", "cluster_info", "error", "identity", "keepalive", "offload", "random", "strategy"];
+const LEAVES: &[&str] = &[
+    "metrics",
+    "pki",
+    "request",
+    "clock",
+    "cluster_info",
+    "error",
+    "identity",
+    "keepalive",
+    "offload",
+    "random",
+    "strategy",
+];
 
 /// Returns `None` for a module that is in neither list.
 fn allowed_imports(module: &str) -> Option<Vec<&'static str>> {
@@ -37,8 +63,12 @@ fn find_imports(source: &str, depth: usize) -> BTreeSet<String> {
     let lines = source.lines().take_while(|line| *line != "mod tests {").map(str::trim);
     let code = lines.filter(|line| !line.starts_with("//")).collect::<Vec<_>>().join(" ");
     let code = code.replace(&"super::".repeat(depth), "crate::");
-    let first_segment =
-        |path: &str| -> String { path.trim_start().chars().take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '*')).collect() };
+    let first_segment = |path: &str| -> String {
+        path.trim_start()
+            .chars()
+            .take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '*'))
+            .collect()
+    };
     let mut imports = BTreeSet::new();
     for path in code.split("crate::").skip(1) {
         imports.insert(first_segment(path));
@@ -70,11 +100,13 @@ fn collect_violations(directory: &Path, parents: &[&str], violations: &mut Vec<S
             collect_violations(&path, &modules, violations);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let module = modules[0];
-            let allowed = allowed_imports(module).unwrap_or_else(|| panic!("add `{module}` to LAYERS or LEAVES"));
+            let allowed = allowed_imports(module)
+                .unwrap_or_else(|| panic!("add `{module}` to LAYERS or LEAVES"));
             let source = fs::read_to_string(&path).expect("source file is readable");
             for import in find_imports(&source, modules.len()) {
                 if import != module && !allowed.contains(&import.as_str()) {
-                    violations.push(format!("{}: `{module}` must not import `{import}`", path.display()));
+                    violations
+                        .push(format!("{}: `{module}` must not import `{import}`", path.display()));
                 }
             }
         }
@@ -92,7 +124,10 @@ fn modules_import_only_lower_layers() {
 fn allowed_imports_have_no_cycles() {
     for (index, (layer, imports)) in LAYERS.iter().enumerate() {
         for import in *imports {
-            assert!(LAYERS[index + 1..].iter().any(|(name, _)| name == import), "`{import}` must be listed after `{layer}`");
+            assert!(
+                LAYERS[index + 1..].iter().any(|(name, _)| name == import),
+                "`{import}` must be listed after `{layer}`"
+            );
         }
     }
 }

@@ -3,18 +3,19 @@
 //! Objects are plain JSON values, and server warnings are printed to the terminal. Callers handle
 //! retries.
 
-use crate::error::Failure;
-use crate::terminal::Terminal;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+};
+
 use futures::{AsyncBufRead, Stream, StreamExt};
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use piecework_client::path::escape;
 use serde_json::Value;
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-};
+
+use crate::{error::Failure, terminal::Terminal};
 
 /// The JSON media type.
 pub const JSON: &str = "application/json";
@@ -97,7 +98,13 @@ impl Server {
         self.send(Method::PATCH, path, JSON, Some((MERGE_PATCH, patch))).await
     }
 
-    async fn send(&self, method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> Result<Value, Failure> {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<(&str, &Value)>,
+    ) -> Result<Value, Failure> {
         let request = request(method, path, accept, body)?;
         let response = self.client.send(request).await?;
         for warning in response.headers().get_all("warning") {
@@ -112,7 +119,9 @@ impl Server {
             _ => {
                 let text = String::from_utf8_lossy(&bytes);
                 let first_line = text.lines().next().unwrap_or_default();
-                Err(Failure::Connection(format!("unexpected response from {path} ({status}): {first_line}")))
+                Err(Failure::Connection(format!(
+                    "unexpected response from {path} ({status}): {first_line}"
+                )))
             }
         }
     }
@@ -138,14 +147,20 @@ impl Server {
     ) -> Result<impl Stream<Item = Result<Event, Failure>> + Send + Unpin + use<>, Failure> {
         let request = http_request(Method::GET, path, accept, None)?;
         let events = self.client.request_events::<Value>(request).await?;
-        Ok(Box::pin(events.map(|event: kube::Result<kube::core::WatchEvent<Value>>| match event.map_err(Failure::from)? {
-            kube::core::WatchEvent::Added(object) => Ok(Event::Added(object)),
-            kube::core::WatchEvent::Modified(object) => Ok(Event::Modified(object)),
-            kube::core::WatchEvent::Deleted(object) => Ok(Event::Deleted(object)),
-            kube::core::WatchEvent::Bookmark(bookmark) => {
-                Ok(Event::Bookmark(serde_json::json!({"metadata": {"resourceVersion": bookmark.metadata.resource_version}})))
+        Ok(Box::pin(events.map(|event: kube::Result<kube::core::WatchEvent<Value>>| {
+            match event.map_err(Failure::from)? {
+                kube::core::WatchEvent::Added(object) => Ok(Event::Added(object)),
+                kube::core::WatchEvent::Modified(object) => Ok(Event::Modified(object)),
+                kube::core::WatchEvent::Deleted(object) => Ok(Event::Deleted(object)),
+                kube::core::WatchEvent::Bookmark(bookmark) => {
+                    Ok(Event::Bookmark(serde_json::json!({
+                        "metadata": {"resourceVersion": bookmark.metadata.resource_version},
+                    })))
+                }
+                kube::core::WatchEvent::Error(status) => {
+                    Err(Failure::Status(serde_json::to_value(status).unwrap_or_default()))
+                }
             }
-            kube::core::WatchEvent::Error(status) => Err(Failure::Status(serde_json::to_value(status).unwrap_or_default())),
         })))
     }
 
@@ -154,7 +169,10 @@ impl Server {
     /// # Errors
     ///
     /// Fails on a connection error or an error Status.
-    pub async fn stream(&self, path: &str) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
+    pub async fn stream(
+        &self,
+        path: &str,
+    ) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
         let request = http_request(Method::GET, path, "*/*", None)?;
         Ok(Box::pin(self.client.request_stream(request).await?))
     }
@@ -169,19 +187,31 @@ fn parse_warning(header: &str) -> Option<String> {
     Some(text.replace("\\\"", "\"").replace("\\\\", "\\"))
 }
 
-fn http_request(method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> Result<Request<Vec<u8>>, Failure> {
-    let mut request = Request::builder().method(method).uri(path).header(http::header::ACCEPT, accept);
+fn http_request(
+    method: Method,
+    path: &str,
+    accept: &str,
+    body: Option<(&str, &Value)>,
+) -> Result<Request<Vec<u8>>, Failure> {
+    let mut request =
+        Request::builder().method(method).uri(path).header(http::header::ACCEPT, accept);
     let bytes = match body {
         Some((media_type, value)) => {
             request = request.header(http::header::CONTENT_TYPE, media_type);
-            serde_json::to_vec(value).map_err(|e| Failure::usage(format!("failed to serialize the request body: {e}")))?
+            serde_json::to_vec(value)
+                .map_err(|e| Failure::usage(format!("failed to serialize the request body: {e}")))?
         }
         None => Vec::new(),
     };
     request.body(bytes).map_err(|e| Failure::usage(format!("invalid request path {path:?}: {e}")))
 }
 
-fn request(method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> Result<Request<Body>, Failure> {
+fn request(
+    method: Method,
+    path: &str,
+    accept: &str,
+    body: Option<(&str, &Value)>,
+) -> Result<Request<Body>, Failure> {
     Ok(http_request(method, path, accept, body)?.map(Body::from))
 }
 
@@ -206,8 +236,16 @@ mod tests {
         for (path, query, expected) in [
             ("/a", vec![], "/a"),
             ("/a", vec![("x", ""), ("y", "1")], "/a?y=1"),
-            ("/a?b=c", vec![("labelSelector", "a in (b,c)")], "/a?b=c&labelSelector=a%20in%20%28b%2Cc%29"),
-            ("/a", vec![("f", "metadata.name=pi"), ("w", "true")], "/a?f=metadata.name%3Dpi&w=true"),
+            (
+                "/a?b=c",
+                vec![("labelSelector", "a in (b,c)")],
+                "/a?b=c&labelSelector=a%20in%20%28b%2Cc%29",
+            ),
+            (
+                "/a",
+                vec![("f", "metadata.name=pi"), ("w", "true")],
+                "/a?f=metadata.name%3Dpi&w=true",
+            ),
         ] {
             assert_eq!(with_query(path, &query), expected);
         }

@@ -1,9 +1,9 @@
 //! API discovery: resolves resource types on the command line to the server's resources.
 
-use crate::client::Server;
-use crate::error::Failure;
 use piecework_client::path::escape;
 use serde_json::Value;
+
+use crate::{client::Server, error::Failure};
 
 /// One resource as published by discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,14 +23,24 @@ pub struct Resource {
 impl Resource {
     /// Returns `group/version`, or only the version for the core group.
     pub fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
+        if self.group.is_empty() {
+            self.version.clone()
+        } else {
+            format!("{}/{}", self.group, self.version)
+        }
     }
 
     /// Returns the collection's URL path. `None` means all namespaces.
     pub fn collection_path(&self, namespace: Option<&str>) -> String {
-        let root = if self.group.is_empty() { format!("/api/{}", self.version) } else { format!("/apis/{}/{}", self.group, self.version) };
+        let root = if self.group.is_empty() {
+            format!("/api/{}", self.version)
+        } else {
+            format!("/apis/{}/{}", self.group, self.version)
+        };
         match namespace {
-            Some(namespace) if self.namespaced => format!("{root}/namespaces/{}/{}", escape(namespace), self.plural),
+            Some(namespace) if self.namespaced => {
+                format!("{root}/namespaces/{}/{}", escape(namespace), self.plural)
+            }
             _ => format!("{root}/{}", self.plural),
         }
     }
@@ -42,18 +52,29 @@ impl Resource {
 
     /// Returns the type as kubectl prints it before `/NAME`, such as `job.batch` or `pod`.
     pub fn full_singular(&self) -> String {
-        if self.group.is_empty() { self.singular.clone() } else { format!("{}.{}", self.singular, self.group) }
+        if self.group.is_empty() {
+            self.singular.clone()
+        } else {
+            format!("{}.{}", self.singular, self.group)
+        }
     }
 
     /// Returns the group-qualified plural, such as `jobs.batch` or `pods`.
     #[cfg(test)]
     fn full_plural(&self) -> String {
-        if self.group.is_empty() { self.plural.clone() } else { format!("{}.{}", self.plural, self.group) }
+        if self.group.is_empty() {
+            self.plural.clone()
+        } else {
+            format!("{}.{}", self.plural, self.group)
+        }
     }
 
     fn has_name(&self, type_name: &str) -> bool {
         let type_name = type_name.to_ascii_lowercase();
-        type_name == self.plural || type_name == self.singular || type_name == self.kind.to_ascii_lowercase() || self.short_names.contains(&type_name)
+        type_name == self.plural
+            || type_name == self.singular
+            || type_name == self.kind.to_ascii_lowercase()
+            || self.short_names.contains(&type_name)
     }
 }
 
@@ -73,8 +94,11 @@ impl Resources {
         for group in groups["groups"].as_array().into_iter().flatten() {
             let name = group["name"].as_str().unwrap_or_default();
             let preferred = group["preferredVersion"]["version"].as_str();
-            let version = preferred.or_else(|| group["versions"][0]["version"].as_str()).unwrap_or_default();
-            if let Ok(document) = server.get(&format!("/apis/{}/{}", escape(name), escape(version))).await {
+            let version =
+                preferred.or_else(|| group["versions"][0]["version"].as_str()).unwrap_or_default();
+            if let Ok(document) =
+                server.get(&format!("/apis/{}/{}", escape(name), escape(version))).await
+            {
                 all.extend(parse(name, version, &document));
             }
         }
@@ -87,16 +111,20 @@ impl Resources {
     ///
     /// Fails if the server has no such resource.
     pub fn find(&self, type_name: &str) -> Result<&Resource, Failure> {
-        let (name, group) = type_name.split_once('.').map_or((type_name, None), |(name, group)| (name, Some(group)));
+        let (name, group) = type_name
+            .split_once('.')
+            .map_or((type_name, None), |(name, group)| (name, Some(group)));
         let in_group = |resource: &&Resource| match group {
             None => true,
-            Some(group) => resource.group == group || format!("{}.{}", resource.version, resource.group).trim_end_matches('.') == group,
+            Some(group) => {
+                resource.group == group
+                    || format!("{}.{}", resource.version, resource.group).trim_end_matches('.')
+                        == group
+            }
         };
-        self.0
-            .iter()
-            .filter(in_group)
-            .find(|resource| resource.has_name(name))
-            .ok_or_else(|| Failure::usage(format!("the server doesn't have a resource type {type_name:?}")))
+        self.0.iter().filter(in_group).find(|resource| resource.has_name(name)).ok_or_else(|| {
+            Failure::usage(format!("the server doesn't have a resource type {type_name:?}"))
+        })
     }
 
     /// Like [`Self::find`], but also expands a category such as `all`.
@@ -105,8 +133,13 @@ impl Resources {
     ///
     /// Fails if the server has no such category or resource.
     pub fn find_all(&self, type_name: &str) -> Result<Vec<&Resource>, Failure> {
-        let category: Vec<_> =
-            self.0.iter().filter(|r| r.categories.iter().any(|c| c == type_name) && r.verbs.iter().any(|v| v == "list")).collect();
+        let category: Vec<_> = self
+            .0
+            .iter()
+            .filter(|r| {
+                r.categories.iter().any(|c| c == type_name) && r.verbs.iter().any(|v| v == "list")
+            })
+            .collect();
         if category.is_empty() { Ok(vec![self.find(type_name)?]) } else { Ok(category) }
     }
 
@@ -116,17 +149,23 @@ impl Resources {
     ///
     /// Fails if the server does not serve that kind.
     pub fn find_for_object(&self, object: &Value) -> Result<&Resource, Failure> {
-        let (api_version, kind) = (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default());
-        self.0
-            .iter()
-            .find(|r| r.api_version() == api_version && r.kind == kind)
-            .ok_or_else(|| Failure::usage(format!("no matches for kind {kind:?} in version {api_version:?}: the server does not serve it")))
+        let (api_version, kind) = (
+            object["apiVersion"].as_str().unwrap_or_default(),
+            object["kind"].as_str().unwrap_or_default(),
+        );
+        self.0.iter().find(|r| r.api_version() == api_version && r.kind == kind).ok_or_else(|| {
+            Failure::usage(format!(
+                "no matches for kind {kind:?} in version {api_version:?}: the server does not \
+                 serve it"
+            ))
+        })
     }
 }
 
 fn parse(group: &str, version: &str, document: &Value) -> Vec<Resource> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let strings = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+    let strings =
+        |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let mut resources = Vec::new();
     for entry in document["resources"].as_array().into_iter().flatten() {
         let plural = text(&entry["name"]);
@@ -135,7 +174,9 @@ fn parse(group: &str, version: &str, document: &Value) -> Vec<Resource> {
             continue;
         }
         let kind = text(&entry["kind"]);
-        let singular = Some(text(&entry["singularName"])).filter(|s| !s.is_empty()).unwrap_or_else(|| kind.to_ascii_lowercase());
+        let singular = Some(text(&entry["singularName"]))
+            .filter(|s| !s.is_empty())
+            .unwrap_or_else(|| kind.to_ascii_lowercase());
         resources.push(Resource {
             group: group.to_string(),
             version: version.to_string(),
@@ -153,19 +194,49 @@ fn parse(group: &str, version: &str, document: &Value) -> Vec<Resource> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::*;
     use serde_json::json;
 
+    use super::*;
+
     pub(crate) fn sample_resources() -> Resources {
-        let core = json!({"resources": [
-            {"name": "pods", "singularName": "pod", "kind": "Pod", "namespaced": true, "shortNames": ["po"], "categories": ["all"], "verbs": ["list"]},
-            {"name": "pods/log", "singularName": "", "kind": "Pod", "namespaced": true},
-            {"name": "events", "singularName": "event", "kind": "Event", "namespaced": true, "shortNames": ["ev"]},
-            {"name": "nodes", "singularName": "", "kind": "Node", "namespaced": false, "shortNames": ["no"]},
-        ]});
-        let batch = json!({"resources": [
-            {"name": "jobs", "singularName": "job", "kind": "Job", "namespaced": true, "categories": ["all"], "verbs": ["list", "get"]},
-        ]});
+        let core = json!({
+            "resources": [
+                {
+                    "name": "pods",
+                    "singularName": "pod",
+                    "kind": "Pod",
+                    "namespaced": true,
+                    "shortNames": ["po"],
+                    "categories": ["all"],
+                    "verbs": ["list"],
+                },
+                {"name": "pods/log", "singularName": "", "kind": "Pod", "namespaced": true},
+                {
+                    "name": "events",
+                    "singularName": "event",
+                    "kind": "Event",
+                    "namespaced": true,
+                    "shortNames": ["ev"],
+                },
+                {
+                    "name": "nodes",
+                    "singularName": "",
+                    "kind": "Node",
+                    "namespaced": false,
+                    "shortNames": ["no"],
+                },
+            ],
+        });
+        let batch = json!({
+            "resources": [{
+                "name": "jobs",
+                "singularName": "job",
+                "kind": "Job",
+                "namespaced": true,
+                "categories": ["all"],
+                "verbs": ["list", "get"],
+            }],
+        });
         let mut all = parse("", "v1", &core);
         all.extend(parse("batch", "v1", &batch));
         Resources(all)
@@ -189,9 +260,19 @@ pub(crate) mod tests {
             ("", None),
             ("nonsense", None),
         ] {
-            assert_eq!(resources.find(type_name).ok().map(Resource::full_plural).as_deref(), expected, "{type_name}");
+            assert_eq!(
+                resources.find(type_name).ok().map(Resource::full_plural).as_deref(),
+                expected,
+                "{type_name}"
+            );
         }
-        let names: Vec<_> = resources.find_all("all").ok().into_iter().flatten().map(|r| r.plural.clone()).collect();
+        let names: Vec<_> = resources
+            .find_all("all")
+            .ok()
+            .into_iter()
+            .flatten()
+            .map(|r| r.plural.clone())
+            .collect();
         assert_eq!(names, ["pods", "jobs"]);
     }
 
@@ -204,7 +285,10 @@ pub(crate) mod tests {
             ("pod", Some("a"), "/api/v1/namespaces/a/pods"),
             ("node", Some("a"), "/api/v1/nodes"),
         ] {
-            assert_eq!(resources.find(type_name).map(|r| r.collection_path(namespace)).ok().as_deref(), Some(expected));
+            assert_eq!(
+                resources.find(type_name).map(|r| r.collection_path(namespace)).ok().as_deref(),
+                Some(expected)
+            );
         }
     }
 }

@@ -82,9 +82,14 @@ impl Failure {
             .as_array()
             .into_iter()
             .flatten()
-            .map(|cause| match (cause["field"].as_str().unwrap_or(""), cause["message"].as_str().unwrap_or("")) {
-                ("", message) => message.to_string(),
-                (field, message) => format!("{field}: {message}"),
+            .map(|cause| {
+                match (
+                    cause["field"].as_str().unwrap_or(""),
+                    cause["message"].as_str().unwrap_or(""),
+                ) {
+                    ("", message) => message.to_string(),
+                    (field, message) => format!("{field}: {message}"),
+                }
             })
             .collect()
     }
@@ -102,25 +107,39 @@ impl From<kube::Error> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn formats_messages() {
         let status = |value: Value| Failure::Status(value);
         for (failure, expected) in [
             (
-                status(json!({"reason": "NotFound", "message": "jobs.batch \"pi\" not found", "code": 404})),
+                status(json!({
+                    "reason": "NotFound",
+                    "message": "jobs.batch \"pi\" not found",
+                    "code": 404,
+                })),
                 "Error from server (NotFound): jobs.batch \"pi\" not found",
             ),
             (status(json!({})), "Error from server (Unknown): the server gave no reason"),
             (Failure::usage("x"), "error: x"),
-            (Failure::Multiple(vec![Failure::usage("a"), Failure::usage("b")]), "error: a\nerror: b"),
+            (
+                Failure::Multiple(vec![Failure::usage("a"), Failure::usage("b")]),
+                "error: a\nerror: b",
+            ),
         ] {
             assert_eq!(failure.to_string(), expected);
         }
-        let invalid =
-            status(json!({"details": {"causes": [{"field": "spec.parallelism", "message": "Invalid value: -1"}, {"message": "m"}]}}));
+        let invalid = status(json!({
+            "details": {
+                "causes": [
+                    {"field": "spec.parallelism", "message": "Invalid value: -1"},
+                    {"message": "m"}
+                ],
+            },
+        }));
         assert_eq!(invalid.causes(), ["spec.parallelism: Invalid value: -1", "m"]);
     }
 }

@@ -44,13 +44,13 @@ mod tests;
 mod three_way_merge;
 mod watcher;
 
-pub use commands::{image, run};
-pub use options::Verb;
+use std::sync::Arc;
 
 use client::Server;
+pub use commands::{image, run};
 use error::Failure;
+pub use options::Verb;
 use piecework_client::clock::{Clock, SystemClock};
-use std::sync::Arc;
 use terminal::Terminal;
 
 /// The dependencies shared by all commands.
@@ -64,7 +64,11 @@ impl Context {
     /// Creates a context with the standard streams and the system clock.
     pub fn new(client: kube::Client) -> Self {
         let terminal = Terminal::standard();
-        Self { server: Server::new(client, terminal.clone()), terminal, clock: Arc::new(SystemClock) }
+        Self {
+            server: Server::new(client, terminal.clone()),
+            terminal,
+            clock: Arc::new(SystemClock),
+        }
     }
 }
 

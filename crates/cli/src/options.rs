@@ -1,7 +1,8 @@
 //! Command-line options of the client commands. Names and defaults match kubectl.
 
-use clap::{Args, Subcommand};
 use std::time::Duration;
+
+use clap::{Args, Subcommand};
 
 /// The kubectl-compatible subcommands.
 #[derive(Debug, Clone, Subcommand)]
@@ -142,7 +143,16 @@ pub struct ApplyOptions {
     #[arg(long, value_parser = ["none", "server"], default_value = "none")]
     pub dry_run: String,
     /// How to handle unknown fields.
-    #[arg(long, value_parser = ["strict", "warn", "ignore", "true", "false"], num_args = 0..=1, default_missing_value = "strict", default_value = "strict", require_equals = true)]
+    #[
+        arg(
+            long,
+            value_parser = ["strict", "warn", "ignore", "true", "false"],
+            num_args = 0..=1,
+            default_missing_value = "strict",
+            default_value = "strict",
+            require_equals = true
+        )
+    ]
     pub validate: String,
 }
 
@@ -158,10 +168,28 @@ pub struct DeleteOptions {
     #[command(flatten)]
     pub scope: Scope,
     /// How to handle dependents, such as the Pods of a Job.
-    #[arg(long, value_parser = ["background", "foreground", "orphan", "true", "false"], num_args = 0..=1, default_missing_value = "background", default_value = "background", require_equals = true)]
+    #[
+        arg(
+            long,
+            value_parser = ["background", "foreground", "orphan", "true", "false"],
+            num_args = 0..=1,
+            default_missing_value = "background",
+            default_value = "background",
+            require_equals = true
+        )
+    ]
     pub cascade: String,
     /// Wait until the objects are fully deleted.
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value_t = true, require_equals = true, action = clap::ArgAction::Set)]
+    #[
+        arg(
+            long,
+            num_args = 0..=1,
+            default_missing_value = "true",
+            default_value_t = true,
+            require_equals = true,
+            action = clap::ArgAction::Set
+        )
+    ]
     pub wait: bool,
     /// Seconds to allow for graceful termination. A negative value uses each Pod's own setting.
     #[arg(long, allow_hyphen_values = true, default_value_t = -1, value_name = "SECONDS")]
@@ -228,7 +256,8 @@ pub struct WaitOptions {
 ///
 /// Returns [`ParseError::InvalidDuration`] if the value is malformed or negative.
 pub fn duration(text: &str) -> Result<Duration, ParseError> {
-    let parsed = piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
+    let parsed =
+        piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
     parsed.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))
 }
 
@@ -242,8 +271,9 @@ pub enum ParseError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::{CommandFactory, Parser};
+
+    use super::*;
 
     #[derive(Debug, Parser)]
     struct Command {
@@ -313,8 +343,20 @@ mod tests {
                 Command::try_parse_from(std::iter::once("piecework").chain(line.split(' ')))
             );
         }
-        for line in ["get", "logs", "apply", "delete", "wait job/pi", "delete job pi --cascade=maybe", "apply -f x --dry-run=client"] {
-            assert!(Command::try_parse_from(std::iter::once("piecework").chain(line.split(' '))).is_err(), "{line}");
+        for line in [
+            "get",
+            "logs",
+            "apply",
+            "delete",
+            "wait job/pi",
+            "delete job pi --cascade=maybe",
+            "apply -f x --dry-run=client",
+        ] {
+            assert!(
+                Command::try_parse_from(std::iter::once("piecework").chain(line.split(' ')))
+                    .is_err(),
+                "{line}"
+            );
         }
     }
 }

@@ -15,19 +15,27 @@ pub struct Target {
 ///
 /// Fails if a type or name is missing or malformed, or if the two forms are mixed.
 pub fn parse(args: &[String]) -> Result<Vec<Target>, Failure> {
-    let Some(first) = args.first() else { return Err(Failure::usage("missing resource type, e.g. jobs or pods")) };
+    let Some(first) = args.first() else {
+        return Err(Failure::usage("missing resource type, e.g. jobs or pods"));
+    };
     if args.iter().any(|arg| arg.contains('/')) {
         let mut targets: Vec<Target> = Vec::new();
         for arg in args {
             let Some((kind, name)) = arg.split_once('/') else {
-                return Err(Failure::usage(format!("invalid argument {arg:?}: cannot mix `TYPE/NAME` with `TYPE NAME...`")));
+                return Err(Failure::usage(format!(
+                    "invalid argument {arg:?}: cannot mix `TYPE/NAME` with `TYPE NAME...`"
+                )));
             };
             if kind.is_empty() || name.is_empty() || name.contains('/') {
-                return Err(Failure::usage(format!("invalid argument {arg:?}: expected TYPE/NAME")));
+                return Err(Failure::usage(format!(
+                    "invalid argument {arg:?}: expected TYPE/NAME"
+                )));
             }
             match targets.iter_mut().find(|target| target.kind == kind) {
                 Some(target) => target.names.push(name.to_string()),
-                None => targets.push(Target { kind: kind.to_string(), names: vec![name.to_string()] }),
+                None => {
+                    targets.push(Target { kind: kind.to_string(), names: vec![name.to_string()] })
+                }
             }
         }
         return Ok(targets);
@@ -40,7 +48,10 @@ pub fn parse(args: &[String]) -> Result<Vec<Target>, Failure> {
     if let Some(name) = args[1..].iter().find(|name| ["", ".", ".."].contains(&name.as_str())) {
         return Err(Failure::usage(format!("resource name may not be {name:?}")));
     }
-    Ok(kinds.into_iter().map(|kind| Target { kind: kind.to_string(), names: args[1..].to_vec() }).collect())
+    Ok(kinds
+        .into_iter()
+        .map(|kind| Target { kind: kind.to_string(), names: args[1..].to_vec() })
+        .collect())
 }
 
 #[cfg(test)]
@@ -64,9 +75,13 @@ mod tests {
         ];
         for (args, expected) in cases {
             let args: Vec<String> = args.iter().map(ToString::to_string).collect();
-            let found = parse(&args)
-                .ok()
-                .map(|targets| targets.iter().map(|t| format!("{}:{}", t.kind, t.names.join(","))).collect::<Vec<_>>().join(" "));
+            let found = parse(&args).ok().map(|targets| {
+                targets
+                    .iter()
+                    .map(|t| format!("{}:{}", t.kind, t.names.join(",")))
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            });
             assert_eq!(found.as_deref(), expected, "{args:?}");
         }
     }

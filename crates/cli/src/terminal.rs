@@ -1,10 +1,11 @@
 //! Handles for stdout and stderr that tests can replace with buffers.
 
-use crate::error::Failure;
 use std::{
     io::{self, IsTerminal, Write},
     sync::{Arc, Mutex, PoisonError},
 };
+
+use crate::error::Failure;
 
 type Stream = Arc<Mutex<dyn Write + Send>>;
 
@@ -36,7 +37,12 @@ impl Terminal {
     /// Creates a non-interactive terminal from two writers.
     #[cfg(test)]
     pub fn new(out: impl Write + Send + 'static, err: impl Write + Send + 'static) -> Self {
-        Self { out: Arc::new(Mutex::new(out)), err: Arc::new(Mutex::new(err)), interactive: false, stdout_is_terminal: false }
+        Self {
+            out: Arc::new(Mutex::new(out)),
+            err: Arc::new(Mutex::new(err)),
+            interactive: false,
+            stdout_is_terminal: false,
+        }
     }
 
     /// Writes raw bytes to stdout and flushes.
@@ -49,7 +55,9 @@ impl Terminal {
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::ClosedPipe,
-            _ if self.stdout_is_terminal && error.raw_os_error() == Some(EIO) => Failure::ClosedTerminal,
+            _ if self.stdout_is_terminal && error.raw_os_error() == Some(EIO) => {
+                Failure::ClosedTerminal
+            }
             _ => Failure::usage(format!("cannot write to standard output: {error}")),
         })
     }

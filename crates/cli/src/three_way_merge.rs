@@ -32,7 +32,8 @@ const KEYED_LISTS: [(&str, &[&str]); 14] = [
 pub fn last_applied_text(manifest: &Value) -> String {
     let mut stripped = manifest.clone();
     if let Some(metadata) = stripped["metadata"].as_object_mut() {
-        let annotations = metadata.entry("annotations").or_insert_with(|| Value::Object(Map::new()));
+        let annotations =
+            metadata.entry("annotations").or_insert_with(|| Value::Object(Map::new()));
         if annotations.is_null() {
             *annotations = Value::Object(Map::new());
         }
@@ -63,7 +64,9 @@ pub fn patch(last: &Value, desired: &Value, live: &Value) -> Value {
 }
 
 fn merge(last: &Value, desired: &Value, live: &Value) -> Value {
-    let (Value::Object(desired), Value::Object(live)) = (desired, live) else { return without_nulls(desired) };
+    let (Value::Object(desired), Value::Object(live)) = (desired, live) else {
+        return without_nulls(desired);
+    };
     let empty = Map::new();
     let last = last.as_object().unwrap_or(&empty);
     let mut result = live.clone();
@@ -81,11 +84,15 @@ fn merge(last: &Value, desired: &Value, live: &Value) -> Value {
         let previous = last.get(key).unwrap_or(&Value::Null);
         let merged = match (value, live.get(key)) {
             (_, None) => without_nulls(value),
-            (Value::Array(value), Some(Value::Array(current))) if key == "finalizers" => merge_set(previous, value, current),
-            (Value::Array(value), Some(Value::Array(current))) => match list_key(key, value, current) {
-                Some(list_key) => merge_list(list_key, previous, value, current),
-                None => without_nulls(&Value::Array(value.clone())),
-            },
+            (Value::Array(value), Some(Value::Array(current))) if key == "finalizers" => {
+                merge_set(previous, value, current)
+            }
+            (Value::Array(value), Some(Value::Array(current))) => {
+                match list_key(key, value, current) {
+                    Some(list_key) => merge_list(list_key, previous, value, current),
+                    None => without_nulls(&Value::Array(value.clone())),
+                }
+            }
             (value, Some(current)) => merge(previous, value, current),
         };
         result.insert(key.clone(), merged);
@@ -95,7 +102,12 @@ fn merge(last: &Value, desired: &Value, live: &Value) -> Value {
 
 fn without_nulls(value: &Value) -> Value {
     match value {
-        Value::Object(map) => Value::Object(map.iter().filter(|(_, v)| !v.is_null()).map(|(k, v)| (k.clone(), without_nulls(v))).collect()),
+        Value::Object(map) => Value::Object(
+            map.iter()
+                .filter(|(_, v)| !v.is_null())
+                .map(|(k, v)| (k.clone(), without_nulls(v)))
+                .collect(),
+        ),
         Value::Array(items) => Value::Array(items.iter().map(without_nulls).collect()),
         other => other.clone(),
     }
@@ -104,16 +116,23 @@ fn without_nulls(value: &Value) -> Value {
 /// Returns the merge key of a list, if it is present and unique in both versions.
 fn list_key(field: &str, desired: &[Value], live: &[Value]) -> Option<&'static str> {
     let (_, keys) = KEYED_LISTS.iter().find(|(name, _)| *name == field)?;
-    let unique =
-        |items: &[Value], key: &str| items.iter().enumerate().all(|(n, item)| items[..n].iter().all(|other| other[key] != item[key]));
+    let unique = |items: &[Value], key: &str| {
+        items
+            .iter()
+            .enumerate()
+            .all(|(n, item)| items[..n].iter().all(|other| other[key] != item[key]))
+    };
     keys.iter().copied().find(|key| {
-        desired.iter().chain(live).all(|item| item.get(key).is_some_and(|v| !v.is_null())) && unique(desired, key) && unique(live, key)
+        desired.iter().chain(live).all(|item| item.get(key).is_some_and(|v| !v.is_null()))
+            && unique(desired, key)
+            && unique(live, key)
     })
 }
 
 /// Merges a keyed list: the desired elements in order, followed by those added by other clients.
 fn merge_list(key: &str, last: &Value, desired: &[Value], live: &[Value]) -> Value {
-    let find = |items: &[Value], item: &Value| items.iter().find(|other| other[key] == item[key]).cloned();
+    let find =
+        |items: &[Value], item: &Value| items.iter().find(|other| other[key] == item[key]).cloned();
     let last: &[Value] = last.as_array().map_or(&[], Vec::as_slice);
     let mut result = Vec::new();
     for item in desired {
@@ -123,14 +142,24 @@ fn merge_list(key: &str, last: &Value, desired: &[Value], live: &[Value]) -> Val
             None => without_nulls(item),
         });
     }
-    result.extend(live.iter().filter(|item| find(desired, item).is_none() && find(last, item).is_none()).cloned());
+    result.extend(
+        live.iter()
+            .filter(|item| find(desired, item).is_none() && find(last, item).is_none())
+            .cloned(),
+    );
     Value::Array(result)
 }
 
 /// Removes the live elements that were dropped since `last`, and appends new ones.
 fn merge_set(last: &Value, desired: &[Value], live: &[Value]) -> Value {
-    let keep = |item: &&Value| desired.contains(item) || !last.as_array().is_some_and(|last| last.contains(item));
-    live.iter().filter(keep).chain(desired.iter().filter(|item| !live.contains(item))).cloned().collect()
+    let keep = |item: &&Value| {
+        desired.contains(item) || !last.as_array().is_some_and(|last| last.contains(item))
+    };
+    live.iter()
+        .filter(keep)
+        .chain(desired.iter().filter(|item| !live.contains(item)))
+        .cloned()
+        .collect()
 }
 
 /// Returns the RFC 7396 patch from `from` to `to`.
@@ -156,26 +185,81 @@ fn diff(from: &Value, to: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn computes_patches() {
         let pod = |containers: Value| json!({"spec": {"containers": containers}});
         for (name, last, desired, live, expected) in [
             ("nothing to do", json!({"a": 1}), json!({"a": 1}), json!({"a": 1, "b": 2}), json!({})),
-            ("a change", json!({"a": 1}), json!({"a": 2}), json!({"a": 1, "b": 2}), json!({"a": 2})),
-            ("an addition", json!({}), json!({"a": {"b": 1}}), json!({"a": {"c": 2}}), json!({"a": {"b": 1}})),
-            ("an applied field is removed", json!({"a": 1, "b": 1}), json!({"a": 1}), json!({"a": 1, "b": 1}), json!({"b": null})),
-            ("unowned fields are preserved", json!({"a": 1}), json!({"a": 1}), json!({"a": 1, "status": {"x": 1}}), json!({})),
+            (
+                "a change",
+                json!({"a": 1}),
+                json!({"a": 2}),
+                json!({"a": 1, "b": 2}),
+                json!({"a": 2}),
+            ),
+            (
+                "an addition",
+                json!({}),
+                json!({"a": {"b": 1}}),
+                json!({"a": {"c": 2}}),
+                json!({"a": {"b": 1}}),
+            ),
+            (
+                "an applied field is removed",
+                json!({"a": 1, "b": 1}),
+                json!({"a": 1}),
+                json!({"a": 1, "b": 1}),
+                json!({"b": null}),
+            ),
+            (
+                "unowned fields are preserved",
+                json!({"a": 1}),
+                json!({"a": 1}),
+                json!({"a": 1, "status": {"x": 1}}),
+                json!({}),
+            ),
             ("removed by us and already gone", json!({"b": 1}), json!({}), json!({}), json!({})),
             ("changed back", json!({"a": 1}), json!({"a": 1}), json!({"a": 5}), json!({"a": 1})),
-            ("null removes a field", json!({}), json!({"a": null}), json!({"a": 5}), json!({"a": null})),
-            ("a null that has nothing to remove", json!({}), json!({"a": null, "b": {"c": null}}), json!({}), json!({"b": {}})),
-            ("plain lists are replaced", json!({"l": [1]}), json!({"l": [1, 2]}), json!({"l": [1]}), json!({"l": [1, 2]})),
-            ("an emptied map", json!({"m": {"x": 1}}), json!({"m": {}}), json!({"m": {"x": 1, "y": 2}}), json!({"m": {"x": null}})),
-            ("an object replaces a string", json!({"a": "x"}), json!({"a": {"b": 1}}), json!({"a": "x"}), json!({"a": {"b": 1}})),
+            (
+                "null removes a field",
+                json!({}),
+                json!({"a": null}),
+                json!({"a": 5}),
+                json!({"a": null}),
+            ),
+            (
+                "a null that has nothing to remove",
+                json!({}),
+                json!({"a": null, "b": {"c": null}}),
+                json!({}),
+                json!({"b": {}}),
+            ),
+            (
+                "plain lists are replaced",
+                json!({"l": [1]}),
+                json!({"l": [1, 2]}),
+                json!({"l": [1]}),
+                json!({"l": [1, 2]}),
+            ),
+            (
+                "an emptied map",
+                json!({"m": {"x": 1}}),
+                json!({"m": {}}),
+                json!({"m": {"x": 1, "y": 2}}),
+                json!({"m": {"x": null}}),
+            ),
+            (
+                "an object replaces a string",
+                json!({"a": "x"}),
+                json!({"a": {"b": 1}}),
+                json!({"a": "x"}),
+                json!({"a": {"b": 1}}),
+            ),
             (
                 "container defaults are not a change",
                 pod(json!([{"name": "c", "image": "i"}])),
@@ -187,8 +271,14 @@ mod tests {
                 "an image changes and the defaults stay",
                 pod(json!([{"name": "c", "image": "i"}])),
                 pod(json!([{"name": "c", "image": "j"}])),
-                pod(json!([{"name": "c", "image": "i", "imagePullPolicy": "Always"}, {"name": "injected", "image": "x"}])),
-                pod(json!([{"name": "c", "image": "j", "imagePullPolicy": "Always"}, {"name": "injected", "image": "x"}])),
+                pod(json!([
+                    {"name": "c", "image": "i", "imagePullPolicy": "Always"},
+                    {"name": "injected", "image": "x"}
+                ])),
+                pod(json!([
+                    {"name": "c", "image": "j", "imagePullPolicy": "Always"},
+                    {"name": "injected", "image": "x"}
+                ])),
             ),
             (
                 "an applied container is removed",
@@ -211,7 +301,12 @@ mod tests {
 
     #[test]
     fn the_annotation_is_compact_and_sorted() {
-        let manifest = json!({"kind": "Job", "apiVersion": "batch/v1", "metadata": {"name": "pi", "annotations": {LAST_APPLIED: "x"}}, "spec": {"b": 1, "a": 2}});
+        let manifest = json!({
+            "kind": "Job",
+            "apiVersion": "batch/v1",
+            "metadata": {"name": "pi", "annotations": {LAST_APPLIED: "x"}},
+            "spec": {"b": 1, "a": 2},
+        });
         assert_eq!(
             last_applied_text(&manifest),
             "{\"apiVersion\":\"batch/v1\",\"kind\":\"Job\",\"metadata\":{\"annotations\":{},\"name\":\"pi\"},\"spec\":{\"a\":2,\"b\":1}}\n"
@@ -219,14 +314,20 @@ mod tests {
     }
 
     fn object() -> impl Strategy<Value = Value> {
-        let leaf = prop_oneof![any::<bool>().prop_map(Value::from), (0..3i64).prop_map(Value::from), "[a-c]".prop_map(Value::from)];
+        let leaf = prop_oneof![
+            any::<bool>().prop_map(Value::from),
+            (0..3i64).prop_map(Value::from),
+            "[a-c]".prop_map(Value::from)
+        ];
         let value = leaf.prop_recursive(3, 12, 3, |inner| {
             prop_oneof![
                 prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from),
-                prop::collection::btree_map("[a-d]", inner, 0..3).prop_map(|m| Value::Object(m.into_iter().collect())),
+                prop::collection::btree_map("[a-d]", inner, 0..3)
+                    .prop_map(|m| Value::Object(m.into_iter().collect())),
             ]
         });
-        prop::collection::btree_map("[a-d]", value, 0..4).prop_map(|m| Value::Object(m.into_iter().collect()))
+        prop::collection::btree_map("[a-d]", value, 0..4)
+            .prop_map(|m| Value::Object(m.into_iter().collect()))
     }
 
     fn apply_patch(target: &mut Value, patch: &Value) {
@@ -256,8 +357,29 @@ mod tests {
     #[test]
     fn preserves_finalizers_of_other_clients() {
         let with_finalizers = |names: &[&str]| serde_json::json!({"finalizers": names});
-        assert_eq!(patch(&with_finalizers(&["a"]), &with_finalizers(&["a"]), &with_finalizers(&["a", "other"])), serde_json::json!({}));
-        assert_eq!(patch(&with_finalizers(&["a"]), &with_finalizers(&["b"]), &with_finalizers(&["a", "other"])), with_finalizers(&["other", "b"]));
-        assert_eq!(patch(&with_finalizers(&["a"]), &serde_json::json!({}), &with_finalizers(&["a", "other"])), with_finalizers(&["other"]));
+        assert_eq!(
+            patch(
+                &with_finalizers(&["a"]),
+                &with_finalizers(&["a"]),
+                &with_finalizers(&["a", "other"])
+            ),
+            serde_json::json!({})
+        );
+        assert_eq!(
+            patch(
+                &with_finalizers(&["a"]),
+                &with_finalizers(&["b"]),
+                &with_finalizers(&["a", "other"])
+            ),
+            with_finalizers(&["other", "b"])
+        );
+        assert_eq!(
+            patch(
+                &with_finalizers(&["a"]),
+                &serde_json::json!({}),
+                &with_finalizers(&["a", "other"])
+            ),
+            with_finalizers(&["other"])
+        );
     }
 }

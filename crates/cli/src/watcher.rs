@@ -1,11 +1,15 @@
 //! A list-and-watch stream that recovers from lost connections and expired resource versions.
 
-use crate::client::{Event, JSON, Server, with_query};
-use crate::error::Failure;
-use crate::limits::{LIST_PAGE_SIZE, RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT};
+use std::{collections::VecDeque, pin::Pin};
+
 use futures::{Stream, StreamExt, stream};
 use serde_json::Value;
-use std::{collections::VecDeque, pin::Pin};
+
+use crate::{
+    client::{Event, JSON, Server, with_query},
+    error::Failure,
+    limits::{LIST_PAGE_SIZE, RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+};
 
 /// An item of a [`follow`] stream.
 #[derive(Debug, Clone)]
@@ -26,7 +30,12 @@ pub async fn list(server: &Server, path: &str) -> Result<(Vec<Value>, String), F
     let mut items = Vec::new();
     let mut continue_token = String::new();
     loop {
-        let page = server.get(&with_query(path, &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)])).await?;
+        let page = server
+            .get(&with_query(
+                path,
+                &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)],
+            ))
+            .await?;
         let kind = page["kind"].as_str().unwrap_or_default();
         let kind = kind.strip_suffix("List").unwrap_or(kind).to_string();
         let api_version = page["apiVersion"].as_str().unwrap_or_default().to_string();
@@ -72,7 +81,10 @@ struct State {
 /// Lists and then watches a collection. `path` may include selectors.
 ///
 /// The stream fails on a non-retryable error or after `RECONNECT_ATTEMPTS` consecutive retries.
-pub fn follow(server: &Server, path: &str) -> impl Stream<Item = Result<Change, Failure>> + Send + use<> {
+pub fn follow(
+    server: &Server,
+    path: &str,
+) -> impl Stream<Item = Result<Change, Failure>> + Send + use<> {
     let state = State {
         server: server.clone(),
         path: path.to_string(),
@@ -106,7 +118,14 @@ impl State {
             return Ok(());
         };
         let Some(watch) = &mut self.watch else {
-            let path = with_query(&self.path, &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)]);
+            let path = with_query(
+                &self.path,
+                &[
+                    ("watch", "true"),
+                    ("allowWatchBookmarks", "true"),
+                    ("resourceVersion", &version),
+                ],
+            );
             match self.server.watch(&path, JSON).await {
                 Ok(watch) => {
                     self.watch = Some(Box::pin(watch));
@@ -123,7 +142,9 @@ impl State {
                 self.received_event = true;
                 let (object, change) = match event {
                     Event::Bookmark(object) => (object, None),
-                    Event::Added(object) | Event::Modified(object) => (object.clone(), Some(Change::Changed(object))),
+                    Event::Added(object) | Event::Modified(object) => {
+                        (object.clone(), Some(Change::Changed(object)))
+                    }
                     Event::Deleted(object) => (object.clone(), Some(Change::Deleted(object))),
                 };
                 if let Some(version) = object["metadata"]["resourceVersion"].as_str() {

@@ -54,14 +54,26 @@ mod tests {
     fn delays_double_up_to_the_cap() {
         let limits = RetryLimits { base: Duration::from_millis(5), cap: Duration::from_secs(1) };
         // (failures before, milliseconds)
-        for (failures, expected) in [(0, 5), (1, 10), (4, 80), (7, 640), (8, 1000), (31, 1000), (32, 1000), (u32::MAX, 1000)] {
+        for (failures, expected) in [
+            (0, 5),
+            (1, 10),
+            (4, 80),
+            (7, 640),
+            (8, 1000),
+            (31, 1000),
+            (32, 1000),
+            (u32::MAX, 1000),
+        ] {
             assert_eq!(limits.delay(failures), Duration::from_millis(expected), "{failures}");
         }
     }
 
     #[test]
     fn reset_restores_base_delay() {
-        let mut backoff = Backoff::new(RetryLimits { base: Duration::from_secs(1), cap: Duration::from_secs(10) });
+        let mut backoff = Backoff::new(RetryLimits {
+            base: Duration::from_secs(1),
+            cap: Duration::from_secs(10),
+        });
         assert_eq!(backoff.fail(), Duration::from_secs(1));
         assert_eq!(backoff.fail(), Duration::from_secs(2));
         backoff.reset();

@@ -60,7 +60,16 @@ mod tests {
         let clock = OffsetClock { start: Instant::now(), offset: AtomicI64::new(0) };
         let mut next = Box::pin(wait_for_jump(&clock));
         // (clock step, expected jump) in seconds. Small steps accumulate.
-        let rows = [(0, None), (4, None), (4, Some(8)), (0, None), (8 * 3600, Some(8 * 3600)), (0, None), (-3600, Some(-3600)), (0, None)];
+        let rows = [
+            (0, None),
+            (4, None),
+            (4, Some(8)),
+            (0, None),
+            (8 * 3600, Some(8 * 3600)),
+            (0, None),
+            (-3600, Some(-3600)),
+            (0, None),
+        ];
         for (step, expected) in rows {
             clock.offset.fetch_add(step, Ordering::Relaxed);
             let detected = timeout(3 * CLOCK_CHECK_INTERVAL, &mut next).await.ok();

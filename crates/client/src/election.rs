@@ -4,19 +4,21 @@
 //! with their own monotonic clock, so clock skew between hosts does not matter. Retries have no
 //! jitter, which keeps simulations reproducible.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use crate::Api;
 use jiff::Timestamp;
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
-use kube::api::PostParams;
-use kube::{Client, Error};
+use k8s_openapi::{
+    api::coordination::v1::{Lease, LeaseSpec},
+    apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta},
+};
+use kube::{Client, Error, api::PostParams};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clock::Clock;
-use crate::error_log::{RecentErrors, is_stale_cache_error, format_api_error};
+use crate::{
+    Api,
+    clock::Clock,
+    error_log::{RecentErrors, format_api_error, is_stale_cache_error},
+};
 
 /// How long candidates wait after the last observed renewal before taking over.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);
@@ -96,7 +98,9 @@ impl Observation {
         if holder == identity {
             return hold(record.acquire_time.clone(), transitions);
         }
-        let lease_duration = Duration::from_secs(u64::try_from(record.lease_duration_seconds.unwrap_or(seconds)).unwrap_or(0));
+        let lease_duration = Duration::from_secs(
+            u64::try_from(record.lease_duration_seconds.unwrap_or(seconds)).unwrap_or(0),
+        );
         if !holder.is_empty() && now < self.since.saturating_add(lease_duration) {
             return Claim::Wait;
         }
@@ -118,7 +122,13 @@ pub struct Elector {
 impl Elector {
     /// Creates a candidate for the Lease `namespace/name`. `identity` must be unique among
     /// candidates.
-    pub fn new(client: &Client, namespace: &str, name: &str, identity: String, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(
+        client: &Client,
+        namespace: &str,
+        name: &str,
+        identity: String,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Elector {
             api: Api::namespaced(client.clone(), namespace),
             name: name.to_owned(),
@@ -144,7 +154,11 @@ impl Elector {
         tokio::select! {
             biased;
             () = self.hold(&mut observed, renewed_at) => {
-                tracing::warn!(lease = self.name, identity = self.identity, "lost the leader lease");
+                tracing::warn!(
+                    lease = self.name,
+                    identity = self.identity,
+                    "lost the leader lease"
+                );
                 None
             }
             result = work => Some(result),
@@ -163,14 +177,24 @@ impl Elector {
         if spec.holder_identity.as_deref() != Some(&self.identity) {
             return Ok(());
         }
-        let released = LeaseSpec { holder_identity: Some(String::new()), lease_duration_seconds: Some(1), ..spec };
-        self.api.replace(&self.name, &PostParams::default(), &Lease { spec: Some(released), ..lease }).await.map(drop)
+        let released = LeaseSpec {
+            holder_identity: Some(String::new()),
+            lease_duration_seconds: Some(1),
+            ..spec
+        };
+        self.api
+            .replace(&self.name, &PostParams::default(), &Lease { spec: Some(released), ..lease })
+            .await
+            .map(drop)
     }
 
     /// Logs each distinct error once, so that a failing candidate is not mistaken for a standby.
     fn log_error(&self, message: &str) {
         if !is_stale_cache_error(message) && self.recent_errors.insert(message) {
-            tracing::warn!(lease = self.name, "failed to read or update the leader lease; retrying: {message}");
+            tracing::warn!(
+                lease = self.name,
+                "failed to read or update the leader lease; retrying: {message}"
+            );
         }
     }
 
@@ -198,7 +222,9 @@ impl Elector {
             sleep(self.timing.retry.min(remaining)).await;
             let start = Instant::now();
             let remaining = self.timing.renew.saturating_sub(renewed_at.elapsed());
-            match timeout(remaining.min(RENEW_ATTEMPT_TIMEOUT), self.try_acquire_or_renew(observed)).await {
+            match timeout(remaining.min(RENEW_ATTEMPT_TIMEOUT), self.try_acquire_or_renew(observed))
+                .await
+            {
                 Ok(Ok(true)) => renewed_at = start,
                 // Another candidate took over.
                 Ok(Ok(false)) => return,
@@ -216,16 +242,28 @@ impl Elector {
         } else {
             *observed = Observation::default();
         }
-        let Claim::Hold(spec) = observed.claim(&self.identity, self.timing.seconds(), self.start.elapsed(), self.clock.now()) else {
+        let Claim::Hold(spec) = observed.claim(
+            &self.identity,
+            self.timing.seconds(),
+            self.start.elapsed(),
+            self.clock.now(),
+        ) else {
             return Ok(false);
         };
         let result = match lease {
             Some(lease) => {
                 // The resource version ensures that only one concurrent update succeeds.
-                self.api.replace(&self.name, &PostParams::default(), &Lease { spec: Some(spec), ..lease }).await
+                self.api
+                    .replace(
+                        &self.name,
+                        &PostParams::default(),
+                        &Lease { spec: Some(spec), ..lease },
+                    )
+                    .await
             }
             None => {
-                let metadata = ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() };
+                let metadata =
+                    ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() };
                 self.api.create(&PostParams::default(), &Lease { metadata, spec: Some(spec) }).await
             }
         };
@@ -244,8 +282,9 @@ impl Elector {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const SECONDS: i32 = 15;
 
@@ -299,7 +338,9 @@ mod tests {
         /// Despite lost responses and delays, two candidates are never both within `RENEW_DEADLINE`
         /// of a successful renewal.
         #[test]
-        fn never_two_leaders(steps in prop::collection::vec((0usize..2, 0u64..6, any::<bool>()), 1..200)) {
+        fn never_two_leaders(
+            steps in prop::collection::vec((0usize..2, 0u64..6, any::<bool>()), 1..200)
+        ) {
             let (mut stored, mut version, mut now) = (None::<LeaseSpec>, 0u64, 0u64);
             let mut observations = [Observation::default(), Observation::default()];
             let mut renewed_at: [Option<u64>; 2] = [None, None];
@@ -309,7 +350,12 @@ mod tests {
                 if let Some(record) = &stored {
                     observations[candidate].observe(record, elapsed);
                 }
-                if let Claim::Hold(spec) = observations[candidate].claim(identity, SECONDS, elapsed, Timestamp::from_second(i64::try_from(version).unwrap()).unwrap()) {
+                if let Claim::Hold(spec) = observations[candidate].claim(
+                    identity,
+                    SECONDS,
+                    elapsed,
+                    Timestamp::from_second(i64::try_from(version).unwrap()).unwrap()
+                ) {
                     version += 1;
                     stored = Some(spec.clone());
                     if acknowledged {
@@ -319,7 +365,9 @@ mod tests {
                 } else {
                     renewed_at[candidate] = None;
                 }
-                let leads = |candidate: usize| renewed_at[candidate].is_some_and(|renewed_at| now < renewed_at + RENEW_DEADLINE.as_secs());
+                let leads = |candidate: usize| renewed_at[candidate].is_some_and(
+                    |renewed_at| now < renewed_at + RENEW_DEADLINE.as_secs()
+                );
                 prop_assert!(!(leads(0) && leads(1)), "at {now}: {renewed_at:?} {stored:?}");
             }
         }

@@ -57,13 +57,27 @@ mod tests {
 
     #[test]
     fn formats_classifies_and_deduplicates_errors() {
-        let api_error = |code, reason| Outer(kube::Error::Api(Status::failure("quota exceeded", reason).with_code(code).boxed()));
-        assert_eq!(format_api_error(&api_error(403, "Forbidden")), "create Pods: quota exceeded: Forbidden");
+        let api_error = |code, reason| {
+            Outer(kube::Error::Api(
+                Status::failure("quota exceeded", reason).with_code(code).boxed(),
+            ))
+        };
+        assert_eq!(
+            format_api_error(&api_error(403, "Forbidden")),
+            "create Pods: quota exceeded: Forbidden"
+        );
         assert_eq!(format_api_error(&"something else"), "something else");
         for (reason, expected) in [("Conflict", true), ("NotFound", true), ("Forbidden", false)] {
-            assert_eq!(is_stale_cache_error(&format_api_error(&api_error(400, reason))), expected, "{reason}");
+            assert_eq!(
+                is_stale_cache_error(&format_api_error(&api_error(400, reason))),
+                expected,
+                "{reason}"
+            );
         }
         let recent = RecentErrors::new();
-        assert_eq!(["a", "a", "b", "a"].map(|line| recent.insert(line)), [true, false, true, false]);
+        assert_eq!(
+            ["a", "a", "b", "a"].map(|line| recent.insert(line)),
+            [true, false, true, false]
+        );
     }
 }

@@ -3,14 +3,14 @@
 //! It implements only the requests used by this crate.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    convert::Infallible,
+    sync::{Arc, Mutex, MutexGuard},
+};
 
 use bytes::Bytes;
-use futures::channel::mpsc;
-use futures::stream;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, channel::mpsc, stream};
 use http::{Method, Request, Response};
 use http_body_util::StreamBody;
 use kube::client::Body;
@@ -79,7 +79,15 @@ fn frame(value: &Value) -> http_body::Frame<Bytes> {
 }
 
 fn status(code: u16, reason: &str) -> Value {
-    json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": format!("fake {reason}"), "reason": reason, "code": code})
+    json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Failure",
+        "message": format!("fake {reason}"),
+        "reason": reason,
+        "code": code,
+    })
 }
 
 fn expired_event() -> Value {
@@ -198,14 +206,27 @@ impl FakeServer {
 
     pub(crate) fn bookmark(&self, plural: &str) {
         let state = self.state();
-        let line = json!({"type": "BOOKMARK", "object": {"kind": "Pod", "apiVersion": "v1", "metadata": {"resourceVersion": state.version.to_string(), "creationTimestamp": null}}});
+        let line = json!({
+            "type": "BOOKMARK",
+            "object": {
+                "kind": "Pod",
+                "apiVersion": "v1",
+                "metadata": {
+                    "resourceVersion": state.version.to_string(),
+                    "creationTimestamp": null,
+                },
+            },
+        });
         for watcher in state.watchers.iter().filter(|w| w.plural == plural) {
             // The client may have dropped the watch.
             let _ = watcher.sender.unbounded_send(Ok(frame(&line)));
         }
     }
 
-    async fn serve(&self, request: Request<Body>) -> Result<Response<StreamBody<stream::BoxStream<'static, Chunk>>>, BoxError> {
+    async fn serve(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<StreamBody<stream::BoxStream<'static, Chunk>>>, BoxError> {
         let (parts, body) = request.into_parts();
         let bytes = body.collect_bytes().await?;
         let query = parts.uri.query().unwrap_or_default().to_owned();
@@ -214,11 +235,16 @@ impl FakeServer {
             method: parts.method.clone(),
             path: parts.uri.path().to_owned(),
             query: query.clone(),
-            content_type: content_type.map(|value| value.to_str().unwrap().to_owned()).unwrap_or_default(),
+            content_type: content_type
+                .map(|value| value.to_str().unwrap().to_owned())
+                .unwrap_or_default(),
             body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
         };
-        let parameters: BTreeMap<String, String> =
-            query.split('&').filter_map(|pair| pair.split_once('=')).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let parameters: BTreeMap<String, String> = query
+            .split('&')
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
         let verb = match parts.method {
             Method::POST => "create",
             Method::PATCH => "patch",
@@ -233,7 +259,9 @@ impl FakeServer {
             index.and_then(|index| state.faults.remove(index)).map(|(_, fault)| fault)
         };
         match &fault {
-            Some(Fault::Reject(code, reason)) => return Ok(json_response(*code, &status(*code, reason))),
+            Some(Fault::Reject(code, reason)) => {
+                return Ok(json_response(*code, &status(*code, reason)));
+            }
             Some(Fault::LoseRequest) => return Err("connection refused".into()),
             Some(Fault::Hang) => std::future::pending::<()>().await,
             Some(Fault::CloseImmediately) => return Ok(stream_response(200, stream::empty())),
@@ -254,31 +282,52 @@ impl FakeServer {
     }
 
     fn get(&self, path: &RequestPath) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
-        match self.state().objects.get(&(path.plural.clone(), format!("{}/{}", path.namespace, path.name))) {
+        match self
+            .state()
+            .objects
+            .get(&(path.plural.clone(), format!("{}/{}", path.namespace, path.name)))
+        {
             Some(object) => json_response(200, object),
             None => json_response(404, &status(404, "NotFound")),
         }
     }
 
-    fn list(&self, path: &RequestPath, parameters: &BTreeMap<String, String>) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn list(
+        &self,
+        path: &RequestPath,
+        parameters: &BTreeMap<String, String>,
+    ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let state = self.state();
         let token = parameters.get("continue");
         if token.is_some() && state.tokens_expire {
             return json_response(410, &status(410, "Expired"));
         }
         let start: usize = token.map_or(0, |token| token.parse().unwrap());
-        let limit: usize = parameters.get("limit").map_or(usize::MAX, |limit| limit.parse().unwrap());
-        let matching: Vec<&Value> = state.objects.iter().filter(|(key, _)| key.0 == path.plural).map(|(_, object)| object).collect();
+        let limit: usize =
+            parameters.get("limit").map_or(usize::MAX, |limit| limit.parse().unwrap());
+        let matching: Vec<&Value> = state
+            .objects
+            .iter()
+            .filter(|(key, _)| key.0 == path.plural)
+            .map(|(_, object)| object)
+            .collect();
         let items: Vec<&&Value> = matching.iter().skip(start).take(limit).collect();
         let end = start + items.len();
         let mut metadata = json!({"resourceVersion": state.version.to_string()});
         if end < matching.len() {
             metadata["continue"] = json!(end.to_string());
         }
-        json_response(200, &json!({"kind": "List", "apiVersion": "v1", "metadata": metadata, "items": items}))
+        json_response(
+            200,
+            &json!({"kind": "List", "apiVersion": "v1", "metadata": metadata, "items": items}),
+        )
     }
 
-    fn watch(&self, path: &RequestPath, parameters: &BTreeMap<String, String>) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn watch(
+        &self,
+        path: &RequestPath,
+        parameters: &BTreeMap<String, String>,
+    ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
         let after: u64 = parameters["resourceVersion"].parse().unwrap();
         if after < state.oldest {
@@ -294,7 +343,11 @@ impl FakeServer {
         stream_response(200, receiver)
     }
 
-    fn create(&self, path: &RequestPath, object: Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn create(
+        &self,
+        path: &RequestPath,
+        object: Value,
+    ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
         let key = (path.plural.clone(), key_of(&object));
         if state.objects.contains_key(&key) {
@@ -303,7 +356,11 @@ impl FakeServer {
         json_response(201, &state.put(&path.plural, object))
     }
 
-    fn patch(&self, path: &RequestPath, document: &Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn patch(
+        &self,
+        path: &RequestPath,
+        document: &Value,
+    ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
         let key = (path.plural.clone(), format!("{}/{}", path.namespace, path.name));
         let Some(mut object) = state.objects.get(&key).cloned() else {
@@ -326,20 +383,35 @@ struct RequestPath {
 
 impl RequestPath {
     fn parse(path: &str) -> RequestPath {
-        let mut segments = path.trim_start_matches("/api/v1/").split('/').map(str::to_owned).peekable();
+        let mut segments =
+            path.trim_start_matches("/api/v1/").split('/').map(str::to_owned).peekable();
         let mut namespace = String::new();
         if segments.next_if(|segment| segment == "namespaces").is_some() {
             namespace = segments.next().unwrap();
         }
-        RequestPath { namespace, plural: segments.next().unwrap(), name: segments.next().unwrap_or_default() }
+        RequestPath {
+            namespace,
+            plural: segments.next().unwrap(),
+            name: segments.next().unwrap_or_default(),
+        }
     }
 }
 
-fn json_response(code: u16, value: &Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+fn json_response(
+    code: u16,
+    value: &Value,
+) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
     let chunk = Ok::<_, Infallible>(frame(value)).map_err(|never| match never {});
     stream_response(code, stream::iter([chunk]))
 }
 
-fn stream_response(code: u16, chunks: impl Stream<Item = Chunk> + Send + 'static) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
-    Response::builder().status(code).header("content-type", "application/json").body(StreamBody::new(chunks.boxed())).unwrap()
+fn stream_response(
+    code: u16,
+    chunks: impl Stream<Item = Chunk> + Send + 'static,
+) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    Response::builder()
+        .status(code)
+        .header("content-type", "application/json")
+        .body(StreamBody::new(chunks.boxed()))
+        .unwrap()
 }

@@ -3,19 +3,23 @@
 //! Decoding a full Pod costs a controller about as much as the rest of the request. The requests
 //! are equivalent to kube's, and server errors are returned unchanged.
 
-use crate::Api;
+use std::{fmt::Debug, marker::PhantomData};
+
 use http::{HeaderValue, Method, Request, header};
 use kube::{Error, Resource, api::DeleteParams};
 use piecework_codec::Codec;
 use piecework_json::fields_of;
 use serde::{Deserialize, Serialize};
-use std::{fmt::Debug, marker::PhantomData};
 
-use crate::patch::{Patch, is_conflict, is_not_found, send};
-use crate::path::escape;
+use crate::{
+    Api,
+    patch::{Patch, is_conflict, is_not_found, send},
+    path::escape,
+};
 
 /// An `Accept` value that prefers a metadata-only response.
-const ACCEPT_METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+const ACCEPT_METADATA: &str =
+    "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Debug, Deserialize)]
 struct MetadataEnvelope {
@@ -61,7 +65,11 @@ impl<K: Codec> Encoded<K> {
 /// # Errors
 ///
 /// Fails if the name is taken, the object is invalid or the request fails.
-pub async fn create<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<StoredVersion, Error> {
+pub async fn create<K: Resource + Codec + Clone>(
+    api: &Api<K>,
+    field_manager: &str,
+    object: &K,
+) -> Result<StoredVersion, Error> {
     create_encoded(api, field_manager, Encoded::new(object)?).await
 }
 
@@ -70,7 +78,11 @@ pub async fn create<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &s
 /// # Errors
 ///
 /// See [`create`].
-pub async fn create_encoded<K: Resource + Clone>(api: &Api<K>, field_manager: &str, object: Encoded<K>) -> Result<StoredVersion, Error> {
+pub async fn create_encoded<K: Resource + Clone>(
+    api: &Api<K>,
+    field_manager: &str,
+    object: Encoded<K>,
+) -> Result<StoredVersion, Error> {
     send_object(api, Method::POST, "", field_manager, object).await
 }
 
@@ -80,9 +92,14 @@ pub async fn create_encoded<K: Resource + Clone>(api: &Api<K>, field_manager: &s
 /// # Errors
 ///
 /// Fails if the resource version is stale, the status is invalid or the request fails.
-pub async fn replace_status<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<StoredVersion, Error> {
+pub async fn replace_status<K: Resource + Codec + Clone>(
+    api: &Api<K>,
+    field_manager: &str,
+    object: &K,
+) -> Result<StoredVersion, Error> {
     let name = escape(object.meta().name.as_deref().unwrap_or_default());
-    send_object(api, Method::PUT, &format!("/{name}/status"), field_manager, Encoded::new(object)?).await
+    send_object(api, Method::PUT, &format!("/{name}/status"), field_manager, Encoded::new(object)?)
+        .await
 }
 
 /// Sends `object` to `subpath` below the collection.
@@ -108,8 +125,14 @@ async fn send_object<K: Resource + Clone>(
 /// # Errors
 ///
 /// Fails if the object is missing, a precondition is not met or the request fails.
-pub async fn delete<K: Resource + Clone>(api: &Api<K>, name: &str, parameters: &DeleteParams) -> Result<(), Error> {
-    let mut request = kube::core::Request::new(api.resource_url()).delete(&escape(name), parameters).map_err(Error::BuildRequest)?;
+pub async fn delete<K: Resource + Clone>(
+    api: &Api<K>,
+    name: &str,
+    parameters: &DeleteParams,
+) -> Result<(), Error> {
+    let mut request = kube::core::Request::new(api.resource_url())
+        .delete(&escape(name), parameters)
+        .map_err(Error::BuildRequest)?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(ACCEPT_METADATA));
     api.raw.send(request).await.map(drop)
 }
@@ -123,7 +146,12 @@ pub async fn delete<K: Resource + Clone>(api: &Api<K>, name: &str, parameters: &
 /// # Errors
 ///
 /// Returns `error` unless the object is known to be deleted, or the lookup's error if that fails.
-pub async fn ignore_if_deleted<K>(api: &Api<K>, name: &str, uid: &str, error: Error) -> Result<(), Error>
+pub async fn ignore_if_deleted<K>(
+    api: &Api<K>,
+    name: &str,
+    uid: &str,
+    error: Error,
+) -> Result<(), Error>
 where
     K: Codec + Clone + Debug,
 {
@@ -181,14 +209,21 @@ mod tests {
     async fn creates_and_patches() {
         let server = FakeServer::default();
         let api: Api<Pod> = Api::namespaced(server.client(), "ns");
-        let pod = piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}})).unwrap();
+        let pod = piecework_codec::from_value(
+            json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}}),
+        )
+        .unwrap();
         let created = create(&api, "a tester", &pod).await.unwrap();
         assert_eq!(created.name.as_deref(), Some("p"));
         assert_eq!(server.requests()[0].query, "fieldManager=a%20tester");
         let labels = Patch::Merge(json!({"metadata": {"labels": {"a": "b"}}}));
         let patched = patch(&api, "p", "tester", &labels).await.unwrap();
         assert_ne!(patched.resource_version, created.resource_version);
-        assert_eq!(api.list(&Default::default()).await.unwrap().items[0].metadata.labels.as_ref().unwrap()["a"], "b");
+        assert_eq!(
+            api.list(&Default::default()).await.unwrap().items[0].metadata.labels.as_ref().unwrap()
+                ["a"],
+            "b"
+        );
     }
 
     #[tokio::test]
@@ -206,7 +241,11 @@ mod tests {
         ];
         for (name, uid, code, reason, is_deleted) in rows {
             let error = Error::Api(Status::failure("m", reason).with_code(code).boxed());
-            assert_eq!(ignore_if_deleted(&api, name, uid, error).await.is_ok(), is_deleted, "{name} {uid} {reason}");
+            assert_eq!(
+                ignore_if_deleted(&api, name, uid, error).await.is_ok(),
+                is_deleted,
+                "{name} {uid} {reason}"
+            );
         }
     }
 }

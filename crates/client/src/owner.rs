@@ -5,7 +5,10 @@ use kube::Resource;
 
 /// Builds a reference for an Event or Binding, including the UID and resource version.
 pub fn object_reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
-    ObjectReference { resource_version: object.meta().resource_version.clone(), ..object.object_ref(&()) }
+    ObjectReference {
+        resource_version: object.meta().resource_version.clone(),
+        ..object.object_ref(&())
+    }
 }
 
 #[cfg(test)]

@@ -3,14 +3,13 @@
 //! All three patch types are implemented here, because kube's JSON patch needs a feature that this
 //! workspace disables. Callers handle retries.
 
-use crate::Api;
 use http::{Method, Request, header};
 use kube::{Error, Resource};
 use piecework_codec::Codec;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::path::escape;
+use crate::{Api, path::escape};
 
 /// The body of a PATCH request.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,7 +37,12 @@ impl<D> Patch<D> {
 /// # Errors
 ///
 /// Fails if the object is missing, the patch is rejected or the request fails.
-pub async fn patch<K>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<K, Error>
+pub async fn patch<K>(
+    api: &Api<K>,
+    name: &str,
+    field_manager: &str,
+    patch: &Patch,
+) -> Result<K, Error>
 where
     K: Resource + Codec + Clone,
 {
@@ -50,11 +54,17 @@ where
 /// # Errors
 ///
 /// Fails if the object is missing, the patch is rejected or the request fails.
-pub async fn patch_status<K>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<K, Error>
+pub async fn patch_status<K>(
+    api: &Api<K>,
+    name: &str,
+    field_manager: &str,
+    patch: &Patch,
+) -> Result<K, Error>
 where
     K: Resource + Codec + Clone,
 {
-    K::from_json(&send(api, name, Some("status"), field_manager, patch).await?).map_err(Error::SerdeError)
+    K::from_json(&send(api, name, Some("status"), field_manager, patch).await?)
+        .map_err(Error::SerdeError)
 }
 
 fn encode_body(document: &impl Serialize) -> Result<Vec<u8>, Error> {
@@ -86,7 +96,12 @@ where
     api.raw.send(request).await
 }
 
-fn build_uri(collection: &str, name: &str, subresource: Option<&str>, field_manager: &str) -> String {
+fn build_uri(
+    collection: &str,
+    name: &str,
+    subresource: Option<&str>,
+    field_manager: &str,
+) -> String {
     let mut target = format!("{collection}/{}", escape(name));
     if let Some(subresource) = subresource {
         target.push('/');
@@ -116,7 +131,10 @@ pub fn is_already_exists(error: &Error) -> bool {
 
 /// Returns `true` if the resource version was compacted and the client must relist.
 pub fn is_expired(error: &Error) -> bool {
-    matches!(error, Error::Api(status) if status.code == 410 || matches!(&*status.reason, "Expired" | "Gone"))
+    matches!(
+        error,
+        Error::Api(status) if status.code == 410 || matches!(&*status.reason, "Expired" | "Gone")
+    )
 }
 
 /// Returns `true` for connection errors, throttling and server errors, which are worth retrying.
@@ -199,8 +217,11 @@ mod tests {
         for (document, status, content_type, path) in rows {
             let server = FakeServer::default();
             let api: Api<Pod> = Api::namespaced(server.client(), "ns");
-            let result =
-                if status { patch_status(&api, "p", "tester", &document).await } else { patch(&api, "p", "tester", &document).await };
+            let result = if status {
+                patch_status(&api, "p", "tester", &document).await
+            } else {
+                patch(&api, "p", "tester", &document).await
+            };
             // The Pod does not exist. Only the request matters here.
             assert!(is_not_found(&result.unwrap_err()));
             let requests = server.requests();

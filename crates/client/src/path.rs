@@ -2,9 +2,10 @@
 
 use std::fmt::Debug;
 
-use crate::Api;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use piecework_codec::Codec;
+
+use crate::Api;
 
 /// Longer names would not fit in a request header.
 const MAX_NAME_BYTES: usize = 16 << 10;
@@ -44,20 +45,34 @@ mod tests {
         // Echo the request URI as the Pod's name.
         let echo = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
             let pod = serde_json::json!({"metadata": {"name": request.uri().to_string()}});
-            Ok::<_, std::convert::Infallible>(http::Response::new(kube::client::Body::from(pod.to_string().into_bytes())))
+            Ok::<_, std::convert::Infallible>(http::Response::new(kube::client::Body::from(
+                pod.to_string().into_bytes(),
+            )))
         });
         let pods: Api<Pod> = Api::namespaced(kube::Client::new(echo, "n"), "n");
-        for (name, expected) in
-            [("p", Some("p")), ("?watch=true", Some("%3Fwatch%3Dtrue")), ("p/log", None), ("p%2Flog", None), ("..", None)]
-        {
+        for (name, expected) in [
+            ("p", Some("p")),
+            ("?watch=true", Some("%3Fwatch%3Dtrue")),
+            ("p/log", None),
+            ("p%2Flog", None),
+            ("..", None),
+        ] {
             let requested_uri = find(&pods, name).await.unwrap().and_then(|pod| pod.metadata.name);
-            assert_eq!(requested_uri, expected.map(|name| format!("/api/v1/namespaces/n/pods/{name}")));
+            assert_eq!(
+                requested_uri,
+                expected.map(|name| format!("/api/v1/namespaces/n/pods/{name}"))
+            );
         }
     }
 
     #[test]
     fn escapes_all_but_unreserved_characters() {
-        for (text, expected) in [("a-b.C_9~", "a-b.C_9~"), ("a/../b?", "a%2F..%2Fb%3F"), ("me & ü", "me%20%26%20%C3%BC"), ("", "")] {
+        for (text, expected) in [
+            ("a-b.C_9~", "a-b.C_9~"),
+            ("a/../b?", "a%2F..%2Fb%3F"),
+            ("me & ü", "me%20%26%20%C3%BC"),
+            ("", ""),
+        ] {
             assert_eq!(escape(text), expected);
         }
     }

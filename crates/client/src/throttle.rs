@@ -32,15 +32,20 @@ pub fn with_limits(client: Client) -> Client {
         async move {
             // Watches bypass the limit, or they could repeatedly time out behind thousands of
             // creates.
-            let permit = if is_watch(&request) { None } else { Some(permits.acquire_owned().await?) };
+            let permit =
+                if is_watch(&request) { None } else { Some(permits.acquire_owned().await?) };
             let response = async {
                 let (head, body) = client.send(request).await?.into_parts();
-                let body = if permit.is_some() { Body::from(body.collect_bytes().await?) } else { body };
+                let body =
+                    if permit.is_some() { Body::from(body.collect_bytes().await?) } else { body };
                 Ok::<_, kube::Error>(Response::from_parts(head, body))
             };
             match timeout(RESPONSE_TIMEOUT, response).await {
                 Ok(response) => response.map_err(BoxError::from),
-                Err(_) => Err(BoxError::from(format!("request timed out after {}s", RESPONSE_TIMEOUT.as_secs()))),
+                Err(_) => Err(BoxError::from(format!(
+                    "request timed out after {}s",
+                    RESPONSE_TIMEOUT.as_secs()
+                ))),
             }
         }
     });
@@ -62,7 +67,10 @@ pub async fn wait_until_unauthorized(client: &Client) {
 
 /// Returns `true` for a watch request.
 pub fn is_watch(request: &Request<Body>) -> bool {
-    request.uri().query().is_some_and(|query| query.split('&').any(|parameter| parameter.starts_with("watch=")))
+    request
+        .uri()
+        .query()
+        .is_some_and(|query| query.split('&').any(|parameter| parameter.starts_with("watch=")))
 }
 
 #[cfg(test)]
@@ -70,7 +78,6 @@ pub fn is_watch(request: &Request<Body>) -> bool {
 mod tests {
     use std::convert::Infallible;
 
-    use crate::Api;
     use bytes::Bytes;
     use futures::future::join_all;
     use http_body::Frame;
@@ -81,6 +88,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        Api,
         fake_server::{FakeServer, Fault},
         metadata_only::create,
         patch::is_transient,
@@ -92,31 +100,48 @@ mod tests {
         let server = FakeServer::default();
         (0..MAX_IN_FLIGHT_REQUESTS).for_each(|_| server.fail_next("create", Fault::Hang));
         let api: Api<Pod> = Api::namespaced(with_limits(server.client()), "ns");
-        let pod: Pod = piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}})).unwrap();
+        let pod: Pod =
+            piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}}))
+                .unwrap();
         let (api, pod, start) = (&api, &pod, Instant::now());
         let requests = (0..=MAX_IN_FLIGHT_REQUESTS).map(|_| async move {
             let response = create(api, "tester", pod).await;
             (response, start.elapsed())
         });
-        let (created, lost): (Vec<_>, Vec<_>) = join_all(requests).await.into_iter().partition(|(response, _)| response.is_ok());
+        let (created, lost): (Vec<_>, Vec<_>) =
+            join_all(requests).await.into_iter().partition(|(response, _)| response.is_ok());
         assert_eq!((created.len(), lost.len()), (1, MAX_IN_FLIGHT_REQUESTS));
-        assert!(created[0].1 >= RESPONSE_TIMEOUT, "the request should have been queued: {:?}", created[0].1);
-        assert!(lost.iter().all(|(response, _)| response.as_ref().is_err_and(is_transient)), "timeouts should be retryable");
+        assert!(
+            created[0].1 >= RESPONSE_TIMEOUT,
+            "the request should have been queued: {:?}",
+            created[0].1
+        );
+        assert!(
+            lost.iter().all(|(response, _)| response.as_ref().is_err_and(is_transient)),
+            "timeouts should be retryable"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn stalled_response_body_times_out() {
-        let silent = || StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
-        let server = tower::service_fn(move |_: Request<Body>| async move { Ok::<_, Infallible>(Response::new(silent())) });
+        let silent =
+            || StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        let server = tower::service_fn(move |_: Request<Body>| async move {
+            Ok::<_, Infallible>(Response::new(silent()))
+        });
         let api: Api<Pod> = Api::namespaced(with_limits(Client::new(server, "ns")), "ns");
-        assert!(is_transient(&timeout(2 * RESPONSE_TIMEOUT, api.get("p")).await.unwrap().unwrap_err()));
+        assert!(is_transient(
+            &timeout(2 * RESPONSE_TIMEOUT, api.get("p")).await.unwrap().unwrap_err()
+        ));
     }
 
     #[tokio::test(start_paused = true)]
     async fn counts_only_consecutive_unauthorized_responses() {
         let mut codes = [401, 401, 503, 401, 401, 401].into_iter();
         let server = tower::service_fn(move |_: Request<Body>| {
-            std::future::ready(Response::builder().status(codes.next().unwrap()).body(Body::empty()))
+            std::future::ready(
+                Response::builder().status(codes.next().unwrap()).body(Body::empty()),
+            )
         });
         let start = Instant::now();
         wait_until_unauthorized(&Client::new(server, "ns")).await;

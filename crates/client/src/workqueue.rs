@@ -4,13 +4,14 @@
 //! The order is deterministic: round-robin across flows and FIFO within each. Delays use the
 //! monotonic clock.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use piecework_fairness::FairQueue;
-use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 pub use crate::backoff::RetryLimits;
 
@@ -50,7 +51,10 @@ pub struct Workqueue<K> {
 
 impl<K> std::fmt::Debug for Workqueue<K> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Workqueue").field("limits", &self.shared.limits).finish_non_exhaustive()
+        formatter
+            .debug_struct("Workqueue")
+            .field("limits", &self.shared.limits)
+            .finish_non_exhaustive()
     }
 }
 
@@ -244,11 +248,13 @@ impl<K: Ord + Clone> Workqueue<K> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use futures::FutureExt;
     use tokio::task::JoinSet;
 
-    const LIMITS: RetryLimits = RetryLimits { base: Duration::from_secs(1), cap: Duration::from_secs(5) };
+    use super::*;
+
+    const LIMITS: RetryLimits =
+        RetryLimits { base: Duration::from_secs(1), cap: Duration::from_secs(5) };
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -273,14 +279,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requeued_keys_are_scheduled_fairly() {
-        let queue = Workqueue::fair(LIMITS, |key: &&str| [piecework_fairness::flow_id(&key[..1]), 0]);
+        let queue =
+            Workqueue::fair(LIMITS, |key: &&str| [piecework_fairness::flow_id(&key[..1]), 0]);
         queue.add("b1");
         assert_eq!(queue.get().await, "b1");
         for key in ["a1", "a2", "a3", "b1"] {
             queue.add(key);
         }
         queue.done(&"b1");
-        assert_eq!([take(&queue).await, take(&queue).await, take(&queue).await], ["a1", "b1", "a2"]);
+        assert_eq!(
+            [take(&queue).await, take(&queue).await, take(&queue).await],
+            ["a1", "b1", "a2"]
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -402,7 +412,11 @@ mod tests {
         }
         tokio::time::sleep(seconds(10)).await;
         let processed = processed.lock().unwrap();
-        assert_eq!(processed.iter().map(|(worker, _)| *worker).collect::<BTreeSet<_>>().len(), 4, "every worker should get a key");
+        assert_eq!(
+            processed.iter().map(|(worker, _)| *worker).collect::<BTreeSet<_>>().len(),
+            4,
+            "every worker should get a key"
+        );
         let mut all: Vec<u64> = processed.iter().map(|(_, key)| *key).collect();
         all.sort_unstable();
         assert_eq!(all, (0..50).chain(100..150).collect::<Vec<_>>());

@@ -3,17 +3,13 @@
 //! `piecework_reconcile::disruption` computes the status. Writes are conditional on the cached
 //! resource version, so they cannot overwrite a concurrently granted eviction.
 
-use crate::{
-    Tasks,
-    informers::{BY_NAMESPACE, Informers},
-    worker::{Requeue, CONFLICT_RETRY, run_worker},
-    writes,
-};
+use std::sync::Arc;
+
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 use kube::Client;
 use piecework_api::pod::is_ready;
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta, object_key},
     owner::object_reference,
@@ -22,18 +18,33 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{disruption, label_selector};
-use std::sync::Arc;
+
+use crate::{
+    Tasks,
+    informers::{BY_NAMESPACE, Informers},
+    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    writes,
+};
 
 /// The Event source, as upstream.
 const COMPONENT: &str = "controllermanager";
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    tasks: &mut Tasks,
+) {
     let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
     tasks.requeue_on_clock_jump(&queue);
     let budgets = &mut informers.disruption_budgets;
-    budgets.informer.add_index(BY_NAMESPACE, |budget: &PodDisruptionBudget| budget.metadata.namespace.iter().cloned().collect());
+    budgets.informer.add_index(BY_NAMESPACE, |budget: &PodDisruptionBudget| {
+        budget.metadata.namespace.iter().cloned().collect()
+    });
     let handler_queue = queue.clone();
-    budgets.informer.add_handler(move |delta: &Delta<PodDisruptionBudget>| handler_queue.add(object_key(&delta.object().metadata)));
+    budgets.informer.add_handler(move |delta: &Delta<PodDisruptionBudget>| {
+        handler_queue.add(object_key(&delta.object().metadata))
+    });
     let (handler_queue, cache) = (queue.clone(), budgets.cache.clone());
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         let (old, new) = delta.old_and_new();
@@ -65,7 +76,12 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 
 /// Returns the Pod fields that affect a budget.
 fn relevant_fields(pod: &Pod) -> impl PartialEq + '_ {
-    (&pod.metadata.labels, pod.metadata.deletion_timestamp.is_some(), &pod.metadata.uid, is_ready(pod))
+    (
+        &pod.metadata.labels,
+        pod.metadata.deletion_timestamp.is_some(),
+        &pod.metadata.uid,
+        is_ready(pod),
+    )
 }
 
 fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
@@ -83,19 +99,36 @@ struct DisruptionController {
 
 impl DisruptionController {
     async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
-        let Some(budget) = self.budgets.get(&key).filter(|budget| budget.metadata.deletion_timestamp.is_none()) else {
+        let Some(budget) =
+            self.budgets.get(&key).filter(|budget| budget.metadata.deletion_timestamp.is_none())
+        else {
             return Ok(Requeue::No);
         };
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
-        let selected: Vec<Arc<Pod>> = self.pods.by_index(BY_NAMESPACE, namespace).into_iter().filter(|pod| selects(&budget, pod)).collect();
+        let selected: Vec<Arc<Pod>> = self
+            .pods
+            .by_index(BY_NAMESPACE, namespace)
+            .into_iter()
+            .filter(|pod| selects(&budget, pod))
+            .collect();
         let now = self.clock.now();
         let plan = disruption::reconcile(&budget, &selected, now);
         if selected.is_empty() {
-            self.publish_event(&budget, EventType::Normal, "NoPods", "No matching pods found".into());
+            self.publish_event(
+                &budget,
+                EventType::Normal,
+                "NoPods",
+                "No matching pods found".into(),
+            );
         }
         if let Some(problem) = plan.error {
             let message = format!("Failed to calculate the number of expected pods: {problem}");
-            self.publish_event(&budget, EventType::Warning, "CalculateExpectedPodCountFailed", message);
+            self.publish_event(
+                &budget,
+                EventType::Warning,
+                "CalculateExpectedPodCountFailed",
+                message,
+            );
         }
         if let Some(message) = plan.unmanaged {
             self.publish_event(&budget, EventType::Warning, "UnmanagedPods", message);
@@ -104,17 +137,37 @@ impl DisruptionController {
             let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
             let mut updated = (*budget).clone();
             updated.status = Some(status);
-            match api.replace_status(budget.metadata.name.as_deref().unwrap_or_default(), &writes::post_params(), &updated).await {
+            match api
+                .replace_status(
+                    budget.metadata.name.as_deref().unwrap_or_default(),
+                    &writes::post_params(),
+                    &updated,
+                )
+                .await
+            {
                 Ok(_) => {}
                 // The conflicting change triggers another sync.
-                Err(error) if is_conflict(&error) || is_not_found(&error) => return Ok(Requeue::No),
+                Err(error) if is_conflict(&error) || is_not_found(&error) => {
+                    return Ok(Requeue::No);
+                }
                 Err(error) => return Err(error),
             }
         }
         Ok(Requeue::at(plan.requeue_at, now))
     }
 
-    fn publish_event(&self, budget: &PodDisruptionBudget, event_type: EventType, reason: &str, message: String) {
-        self.recorder.publish(EventNote { object: object_reference(budget), event_type, reason: reason.into(), message });
+    fn publish_event(
+        &self,
+        budget: &PodDisruptionBudget,
+        event_type: EventType,
+        reason: &str,
+        message: String,
+    ) {
+        self.recorder.publish(EventNote {
+            object: object_reference(budget),
+            event_type,
+            reason: reason.into(),
+            message,
+        });
     }
 }

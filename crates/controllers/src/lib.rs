@@ -42,6 +42,8 @@ mod volumes;
 mod worker;
 mod writes;
 
+use std::{future::Future, sync::Arc, time::Duration};
+
 pub use auth::certificates;
 use futures::future::BoxFuture;
 use informers::Informers;
@@ -51,7 +53,6 @@ use piecework_client::{
     election::{Elector, Timing},
     workqueue::Workqueue,
 };
-use std::{future::Future, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 pub use volumes::HostVolumes;
 
@@ -109,7 +110,11 @@ impl Default for Options {
 
 /// Runs the controllers of the scope until dropped.
 #[inline(never)]
-pub fn run(client: kube::Client, clock: Arc<dyn Clock>, options: Options) -> BoxFuture<'static, ()> {
+pub fn run(
+    client: kube::Client,
+    clock: Arc<dyn Clock>,
+    options: Options,
+) -> BoxFuture<'static, ()> {
     // Boxed so that the future is compiled in this crate instead of in each caller.
     Box::pin(run_controllers(client, clock, options))
 }
@@ -147,7 +152,13 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
     }
     volumes::ephemeral::start(&mut informers, &client, &clock, &mut tasks);
     volumes::start(&mut informers, &client, &clock, options.volumes.clone(), &mut tasks);
-    scheduling::start(&mut informers, &client, &clock, options.volumes.map(|host| host.node), &mut tasks);
+    scheduling::start(
+        &mut informers,
+        &client,
+        &clock,
+        options.volumes.map(|host| host.node),
+        &mut tasks,
+    );
     informers.run(&mut tasks);
     tasks.wait(clock).await;
 }
@@ -159,12 +170,20 @@ pub const LEADER_LEASE: &str = "piecework-controllers";
 
 /// Creates a leader election candidate for `scope`. `identity` must be unique, even across
 /// restarts.
-pub fn candidate(client: &kube::Client, scope: &Scope, clock: Arc<dyn Clock>, identity: String) -> Elector {
+pub fn candidate(
+    client: &kube::Client,
+    scope: &Scope,
+    clock: Arc<dyn Clock>,
+    identity: String,
+) -> Elector {
     let lease = match scope {
         Scope::Everything | Scope::Workloads => LEADER_LEASE.to_owned(),
         // Each manager name has its own Lease, so that they can run side by side.
         Scope::ManagedBy(name) => {
-            let parts: Vec<&str> = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty()).collect();
+            let parts: Vec<&str> = name
+                .split(|c: char| !c.is_ascii_alphanumeric())
+                .filter(|part| !part.is_empty())
+                .collect();
             parts.join("-").to_ascii_lowercase()
         }
     };
@@ -172,11 +191,19 @@ pub fn candidate(client: &kube::Client, scope: &Scope, clock: Arc<dyn Clock>, id
 }
 
 /// Election timing for servers that share a store, with failover in about three seconds.
-pub const SERVER_TIMING: Timing =
-    Timing { lease: Duration::from_secs(3), renew: Duration::from_secs(2), retry: Duration::from_millis(500) };
+pub const SERVER_TIMING: Timing = Timing {
+    lease: Duration::from_secs(3),
+    renew: Duration::from_secs(2),
+    retry: Duration::from_millis(500),
+};
 
 /// Like [`run`], but only while `elector` holds the Lease. Rejoins the election after losing it.
-pub async fn run_elected(elector: &Elector, client: kube::Client, clock: Arc<dyn Clock>, options: Options) {
+pub async fn run_elected(
+    elector: &Elector,
+    client: kube::Client,
+    clock: Arc<dyn Clock>,
+    options: Options,
+) {
     loop {
         elector.lead(run(client.clone(), clock.clone(), options.clone())).await;
     }
@@ -211,7 +238,11 @@ impl Tasks {
         self.spawn(async move {
             loop {
                 let offset = wait_for_jump(&*clock).await;
-                tracing::info!(seconds = offset.as_secs(), "the system clock changed or the host resumed from suspend; recomputing deadlines");
+                tracing::info!(
+                    seconds = offset.as_secs(),
+                    "the system clock changed or the host resumed from suspend; \
+                     recomputing deadlines"
+                );
                 jump_callbacks.iter().for_each(|callback| callback());
             }
         });
@@ -227,10 +258,11 @@ impl Tasks {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use jiff::Timestamp;
     use piecework_client::{backoff::RetryLimits, clock_jump::CLOCK_CHECK_INTERVAL};
     use tokio::time::Instant;
+
+    use super::*;
 
     /// Never advances, which looks like repeated backward jumps.
     struct FrozenClock;
@@ -243,7 +275,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requeues_delayed_keys_after_clock_jump() {
-        let (queue, mut tasks) = (Workqueue::new(RetryLimits { base: Duration::ZERO, cap: Duration::ZERO }), Tasks::default());
+        let (queue, mut tasks) = (
+            Workqueue::new(RetryLimits { base: Duration::ZERO, cap: Duration::ZERO }),
+            Tasks::default(),
+        );
         tasks.requeue_on_clock_jump(&queue);
         let running = tokio::spawn(tasks.wait(Arc::new(FrozenClock)));
         let start = Instant::now();

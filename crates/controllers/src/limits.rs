@@ -2,8 +2,9 @@
 //!
 //! Limits that affect decisions are defined in `piecework-reconcile`.
 
-use piecework_reconcile::{job::memory::BACKOFF_CAP, node};
 use std::time::Duration;
+
+use piecework_reconcile::{job::memory::BACKOFF_CAP, node};
 
 /// Default maximum backoff between Pod retries (six minutes, as on the Jobs page).
 pub const JOB_BACKOFF_CAP: Duration = BACKOFF_CAP.unsigned_abs();

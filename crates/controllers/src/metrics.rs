@@ -24,7 +24,13 @@ pub const MAX_MANAGER_LABELS: usize = 100;
 
 /// The failure reasons that this controller sets. Clients can write others, which must not become
 /// labels.
-const FAILURE_REASONS: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "FailedIndexes", "MaxFailedIndexesExceeded", "PodFailurePolicy"];
+const FAILURE_REASONS: [&str; 5] = [
+    "BackoffLimitExceeded",
+    "DeadlineExceeded",
+    "FailedIndexes",
+    "MaxFailedIndexesExceeded",
+    "PodFailurePolicy",
+];
 
 type Labels = Vec<(&'static str, String)>;
 type Counters = Family<Labels, Counter>;
@@ -57,8 +63,14 @@ impl Default for Metrics {
         let mut counter = |name, help| register(&mut registry, name, help, Counters::default());
         Self {
             syncs: counter("job_controller_job_syncs", "[STABLE] Job reconciliations"),
-            finished_jobs: counter("job_controller_jobs_finished", "[STABLE] Jobs that completed or failed"),
-            finished_pods: counter("job_controller_job_pods_finished", "[STABLE] Terminated Pods counted in the status of their Job"),
+            finished_jobs: counter(
+                "job_controller_jobs_finished",
+                "[STABLE] Jobs that completed or failed",
+            ),
+            finished_pods: counter(
+                "job_controller_job_pods_finished",
+                "[STABLE] Terminated Pods counted in the status of their Job",
+            ),
             policy_matches: counter(
                 "job_controller_pod_failures_handled_by_failure_policy",
                 "[BETA] Failed Pods that matched a Pod failure policy rule, by the rule's action",
@@ -67,30 +79,45 @@ impl Default for Metrics {
                 "job_controller_terminated_pods_tracking_finalizer",
                 "[BETA] Pods that terminated with the tracking finalizer (add) or lost it (delete)",
             ),
-            finished_indexes: counter("job_controller_job_finished_indexes", "[ALPHA] Completion indexes that succeeded or failed"),
-            pod_creations: counter("job_controller_job_pods_creation", "[ALPHA] Attempts to create a Pod for a Job, by reason and outcome"),
+            finished_indexes: counter(
+                "job_controller_job_finished_indexes",
+                "[ALPHA] Completion indexes that succeeded or failed",
+            ),
+            pod_creations: counter(
+                "job_controller_job_pods_creation",
+                "[ALPHA] Attempts to create a Pod for a Job, by reason and outcome",
+            ),
             external_jobs: counter(
                 "job_controller_jobs_by_external_controller",
                 "[ALPHA] Jobs whose spec.managedBy names another controller",
             ),
-            stale_syncs: counter("job_controller_stale_sync_skips", "[ALPHA] Job reconciliations postponed until the cache caught up"),
+            stale_syncs: counter(
+                "job_controller_stale_sync_skips",
+                "[ALPHA] Job reconciliations postponed until the cache caught up",
+            ),
             sync_duration: register(
                 &mut registry,
                 "job_controller_job_sync_duration_seconds",
                 "[STABLE] Duration of a Job reconciliation",
-                Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(0.004, 2.0, 15))),
+                Histograms::new_with_constructor(|| {
+                    Histogram::new(exponential_buckets(0.004, 2.0, 15))
+                }),
             ),
             ttl_delay: register(
                 &mut registry,
                 "ttl_after_finished_controller_job_deletion_duration_seconds",
                 "[ALPHA] Delay from the expiry of a Job's TTL to its deletion",
-                Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(0.1, 2.0, 14))),
+                Histograms::new_with_constructor(|| {
+                    Histogram::new(exponential_buckets(0.1, 2.0, 14))
+                }),
             ),
             cron_delay: register(
                 &mut registry,
                 "cronjob_controller_job_creation_skew_duration_seconds",
                 "[STABLE] Delay from a CronJob's scheduled time to the creation of its Job",
-                Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(1.0, 2.0, 10))),
+                Histograms::new_with_constructor(|| {
+                    Histogram::new(exponential_buckets(1.0, 2.0, 10))
+                }),
             ),
             managers: Mutex::default(),
             registry,
@@ -126,8 +153,18 @@ fn select_label(condition: bool, yes: &'static str, no: &'static str) -> &'stati
 
 impl Metrics {
     /// Records a Job sync. `completion_mode` is `Indexed` or `NonIndexed`.
-    pub fn record_job_sync(&self, completion_mode: &str, succeeded: bool, action: Action, duration: Duration) {
-        let labels = [("completion_mode", completion_mode), ("result", select_label(succeeded, "success", "error")), ("action", action.as_str())];
+    pub fn record_job_sync(
+        &self,
+        completion_mode: &str,
+        succeeded: bool,
+        action: Action,
+        duration: Duration,
+    ) {
+        let labels = [
+            ("completion_mode", completion_mode),
+            ("result", select_label(succeeded, "success", "error")),
+            ("action", action.as_str()),
+        ];
         increment(&self.syncs, &labels, 1);
         observe(&self.sync_duration, &labels, duration);
     }
@@ -137,7 +174,12 @@ impl Metrics {
         let labels = [
             ("completion_mode", completion_mode),
             ("result", select_label(failure.is_none(), "succeeded", "failed")),
-            ("reason", failure.map_or("", |reason| FAILURE_REASONS.iter().find(|known| **known == reason).unwrap_or(&"Other"))),
+            (
+                "reason",
+                failure.map_or("", |reason| {
+                    FAILURE_REASONS.iter().find(|known| **known == reason).unwrap_or(&"Other")
+                }),
+            ),
         ];
         increment(&self.finished_jobs, &labels, 1);
     }
@@ -145,7 +187,11 @@ impl Metrics {
     /// Records Pods that were added to a Job's counters.
     pub fn record_finished_pods(&self, completion_mode: &str, succeeded: u64, failed: u64) {
         for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
-            increment(&self.finished_pods, &[("completion_mode", completion_mode), ("result", text)], count);
+            increment(
+                &self.finished_pods,
+                &[("completion_mode", completion_mode), ("result", text)],
+                count,
+            );
         }
     }
 
@@ -163,7 +209,14 @@ impl Metrics {
     /// Records finished indexes. `per_index` is set for Jobs with `backoffLimitPerIndex`.
     pub fn record_finished_indexes(&self, per_index: bool, succeeded: u64, failed: u64) {
         for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
-            increment(&self.finished_indexes, &[("status", text), ("backoffLimit", select_label(per_index, "perIndex", "global"))], count);
+            increment(
+                &self.finished_indexes,
+                &[
+                    ("status", text),
+                    ("backoffLimit", select_label(per_index, "perIndex", "global")),
+                ],
+                count,
+            );
         }
     }
 
@@ -283,7 +336,14 @@ mod tests {
         }
         metrics.record_external_job("example.com/0");
         let text = metrics.text();
-        assert_eq!(text.lines().filter(|line| !line.starts_with('#')).count(), MAX_MANAGER_LABELS + 1);
-        assert!(text.contains("{controller_name=\"other\"} 5\n") && text.contains("{controller_name=\"example.com/0\"} 2\n"), "{text}");
+        assert_eq!(
+            text.lines().filter(|line| !line.starts_with('#')).count(),
+            MAX_MANAGER_LABELS + 1
+        );
+        assert!(
+            text.contains("{controller_name=\"other\"} 5\n")
+                && text.contains("{controller_name=\"example.com/0\"} 2\n"),
+            "{text}"
+        );
     }
 }

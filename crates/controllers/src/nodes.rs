@@ -3,12 +3,8 @@
 //! Tracks heartbeats on the monotonic clock, and applies the conditions, taints and evictions that
 //! `piecework_reconcile::node` plans.
 
-use crate::{
-    Options, Tasks,
-    informers::{BY_NODE, Informers},
-    worker::log_sync_error,
-    writes::{self, FIELD_MANAGER},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -16,8 +12,8 @@ use k8s_openapi::api::{
 };
 use kube::{Client, Error, api::PropagationPolicy};
 use piecework_api::node_lease;
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta},
     owner::object_reference,
@@ -25,19 +21,31 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    node::{EVICTION_MESSAGE, DEFAULT_GRACE_PERIOD, ObservedNode, Step, reconcile},
+    node::{DEFAULT_GRACE_PERIOD, EVICTION_MESSAGE, ObservedNode, Step, reconcile},
     ownership::ObjectRef,
 };
 use serde_json::json;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Notify, time::Instant};
+
+use crate::{
+    Options, Tasks,
+    informers::{BY_NODE, Informers},
+    worker::log_sync_error,
+    writes::{self, FIELD_MANAGER},
+};
 
 /// Source component of Events about nodes.
 pub const NODE_COMPONENT: &str = "node-controller";
 /// Source component of Events about evicted Pods.
 pub const EVICTION_COMPONENT: &str = "taint-eviction-controller";
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, options: &Options, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    options: &Options,
+    tasks: &mut Tasks,
+) {
     let changed = Arc::new(Notify::new());
     let wake = changed.clone();
     informers.nodes.informer.add_handler(move |delta: &Delta<Node>| {
@@ -45,8 +53,10 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         let is_relevant = match delta {
             Delta::Updated { old, new } => {
                 taints(old) != taints(new)
-                    || piecework_reconcile::node::state(old) != piecework_reconcile::node::state(new)
-                    || piecework_reconcile::node::no_schedule_keys(old) != piecework_reconcile::node::no_schedule_keys(new)
+                    || piecework_reconcile::node::state(old)
+                        != piecework_reconcile::node::state(new)
+                    || piecework_reconcile::node::no_schedule_keys(old)
+                        != piecework_reconcile::node::no_schedule_keys(new)
             }
             Delta::Added(_) | Delta::Deleted(_) => true,
         };
@@ -64,7 +74,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         pod_recorder: Recorder::new(client.clone(), EVICTION_COMPONENT, clock.clone()),
         heartbeats: BTreeMap::new(),
         last_eviction_taint: None,
-        grace: SignedDuration::try_from(options.node_monitor_grace_period).unwrap_or(DEFAULT_GRACE_PERIOD),
+        grace: SignedDuration::try_from(options.node_monitor_grace_period)
+            .unwrap_or(DEFAULT_GRACE_PERIOD),
         period: options.node_monitor_period,
     };
     tasks.spawn(async move {
@@ -122,7 +133,9 @@ impl NodeController {
                 Err(error) => log_sync_error("nodes", &step, &error),
             }
         }
-        plan.requeue_at.and_then(|next_check| Duration::try_from(next_check.duration_since(now)).ok()).map_or(self.period, |next_check| next_check.min(self.period))
+        plan.requeue_at
+            .and_then(|next_check| Duration::try_from(next_check.duration_since(now)).ok())
+            .map_or(self.period, |next_check| next_check.min(self.period))
     }
 
     /// Returns all nodes sorted by name, with the time since their last heartbeat.
@@ -133,26 +146,44 @@ impl NodeController {
         let mut observed: Vec<ObservedNode> = Vec::new();
         for node in nodes {
             let name = node.metadata.name.clone().unwrap_or_default();
-            let fingerprint = heartbeat_fingerprint(&node, self.leases.get(&format!("{}/{name}", node_lease::NAMESPACE)).as_deref());
+            let fingerprint = heartbeat_fingerprint(
+                &node,
+                self.leases.get(&format!("{}/{name}", node_lease::NAMESPACE)).as_deref(),
+            );
             let uid = node.metadata.uid.clone().unwrap_or_default();
             let last = match self.heartbeats.remove(&uid) {
                 Some(last) if last.fingerprint == fingerprint => last,
                 Some(last) => Heartbeat { fingerprint, observed_at: now, ..last },
                 None => {
                     let node = object_reference(&*node);
-                    self.publish_event(&node, "RegisteredNode", format!("Registered Node {name} in Controller"));
+                    self.publish_event(
+                        &node,
+                        "RegisteredNode",
+                        format!("Registered Node {name} in Controller"),
+                    );
                     Heartbeat { fingerprint, observed_at: now, registered_at: now, node }
                 }
             };
-            let [since_heartbeat, observed_for] = [last.observed_at, last.registered_at].map(|observed_at| SignedDuration::try_from(now - observed_at).unwrap_or(SignedDuration::MAX));
+            let [since_heartbeat, observed_for] =
+                [last.observed_at, last.registered_at].map(|observed_at| {
+                    SignedDuration::try_from(now - observed_at).unwrap_or(SignedDuration::MAX)
+                });
             heartbeats.insert(uid, last);
-            observed.push(ObservedNode { node, since_heartbeat, observed_for, pods: self.pods.by_index(BY_NODE, &name) });
+            observed.push(ObservedNode {
+                node,
+                since_heartbeat,
+                observed_for,
+                pods: self.pods.by_index(BY_NODE, &name),
+            });
         }
         for removed in std::mem::replace(&mut self.heartbeats, heartbeats).into_values() {
             self.publish_event(
                 &removed.node,
                 "RemovingNode",
-                format!("Removing Node {} from Controller", removed.node.name.as_deref().unwrap_or_default()),
+                format!(
+                    "Removing Node {} from Controller",
+                    removed.node.name.as_deref().unwrap_or_default()
+                ),
             );
         }
         observed.sort_by(|left, right| left.node.metadata.name.cmp(&right.node.metadata.name));
@@ -161,48 +192,108 @@ impl NodeController {
 
     fn publish_event(&self, node: &ObjectReference, reason: &str, detail: String) {
         let message = format!("Node {} event: {detail}", node.name.as_deref().unwrap_or_default());
-        self.node_recorder.publish(EventNote { object: node.clone(), event_type: EventType::Normal, reason: reason.into(), message });
+        self.node_recorder.publish(EventNote {
+            object: node.clone(),
+            event_type: EventType::Normal,
+            reason: reason.into(),
+            message,
+        });
     }
 
-    async fn apply(&self, step: &Step, observed: &[ObservedNode], now: Timestamp) -> Result<(), Error> {
+    async fn apply(
+        &self,
+        step: &Step,
+        observed: &[ObservedNode],
+        now: Timestamp,
+    ) -> Result<(), Error> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         match step {
             Step::Conditions { node, conditions, was_ready } => {
-                let document = json!({"metadata": {"uid": node.uid}, "status": {"conditions": conditions}});
-                patch_status::<Node>(&nodes, &node.name, FIELD_MANAGER, &Patch::Strategic(document)).await?;
-                if let Some(observed) = observed.iter().find(|observed| *was_ready && observed.node.metadata.uid.as_deref() == Some(&node.uid)) {
+                let document =
+                    json!({"metadata": {"uid": node.uid}, "status": {"conditions": conditions}});
+                patch_status::<Node>(
+                    &nodes,
+                    &node.name,
+                    FIELD_MANAGER,
+                    &Patch::Strategic(document),
+                )
+                .await?;
+                if let Some(observed) = observed.iter().find(|observed| {
+                    *was_ready && observed.node.metadata.uid.as_deref() == Some(&node.uid)
+                }) {
                     let message = format!("Node {} status is now: NodeNotReady", node.name);
                     let object = object_reference(&*observed.node);
-                    self.node_recorder.publish(EventNote { object, event_type: EventType::Normal, reason: "NodeNotReady".into(), message });
+                    self.node_recorder.publish(EventNote {
+                        object,
+                        event_type: EventType::Normal,
+                        reason: "NodeNotReady".into(),
+                        message,
+                    });
                     // The Pods keep the status that the node last reported.
                     for object in observed.pods.iter().map(|pod| object_reference(&**pod)) {
                         let (reason, message) = ("NodeNotReady".into(), "Node is not ready".into());
-                        self.node_recorder.publish(EventNote { object, event_type: EventType::Warning, reason, message });
+                        self.node_recorder.publish(EventNote {
+                            object,
+                            event_type: EventType::Warning,
+                            reason,
+                            message,
+                        });
                     }
                 }
                 Ok(())
             }
             Step::Taints { node, taints, .. } => {
-                let document = json!({"metadata": {"uid": node.uid, "resourceVersion": node.resource_version}, "spec": {"taints": taints}});
-                patch::<Node>(&nodes, &node.name, FIELD_MANAGER, &Patch::Merge(document)).await.map(drop)
+                let document = json!({
+                    "metadata": {"uid": node.uid, "resourceVersion": node.resource_version},
+                    "spec": {"taints": taints},
+                });
+                patch::<Node>(&nodes, &node.name, FIELD_MANAGER, &Patch::Merge(document))
+                    .await
+                    .map(drop)
             }
             Step::Evict(pod) => self.evict(pod, observed, now).await,
         }
     }
 
-    async fn evict(&self, pod: &ObjectRef, observed: &[ObservedNode], now: Timestamp) -> Result<(), Error> {
+    async fn evict(
+        &self,
+        pod: &ObjectRef,
+        observed: &[ObservedNode],
+        now: Timestamp,
+    ) -> Result<(), Error> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
-        let mut cached = observed.iter().flat_map(|observed| &observed.pods).filter(|cached| cached.metadata.uid.as_deref() == Some(&pod.uid));
+        let mut cached = observed
+            .iter()
+            .flat_map(|observed| &observed.pods)
+            .filter(|cached| cached.metadata.uid.as_deref() == Some(&pod.uid));
         let generation = cached.next().and_then(|cached| cached.metadata.generation);
-        if !writes::mark_disrupted(&api, pod, writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now)).await? {
+        if !writes::mark_disrupted(
+            &api,
+            pod,
+            writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now),
+        )
+        .await?
+        {
             return Ok(());
         }
         writes::delete(&api, pod, PropagationPolicy::Background).await?;
-        if let Some(pod) = observed.iter().flat_map(|observed| &observed.pods).find(|cached| cached.metadata.uid.as_deref() == Some(&pod.uid)) {
+        if let Some(pod) = observed
+            .iter()
+            .flat_map(|observed| &observed.pods)
+            .find(|cached| cached.metadata.uid.as_deref() == Some(&pod.uid))
+        {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
-            let message = format!("Marking for deletion Pod {}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default());
+            let message = format!(
+                "Marking for deletion Pod {}/{name}",
+                pod.metadata.namespace.as_deref().unwrap_or_default()
+            );
             let object = object_reference(&**pod);
-            self.pod_recorder.publish(EventNote { object, event_type: EventType::Normal, reason: "TaintManagerEviction".into(), message });
+            self.pod_recorder.publish(EventNote {
+                object,
+                event_type: EventType::Normal,
+                reason: "TaintManagerEviction".into(),
+                message,
+            });
         }
         Ok(())
     }
@@ -210,9 +301,13 @@ impl NodeController {
 
 /// Returns a value that changes with every Lease renewal or Ready heartbeat.
 fn heartbeat_fingerprint(node: &Node, lease: Option<&Lease>) -> String {
-    let renewed = lease.and_then(|lease| lease.spec.as_ref()?.renew_time.clone()).map(|time| time.0.to_string());
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let renewed = lease
+        .and_then(|lease| lease.spec.as_ref()?.renew_time.clone())
+        .map(|time| time.0.to_string());
+    let conditions =
+        node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let ready = conditions.iter().find(|condition| condition.type_ == "Ready");
-    let reported = ready.and_then(|ready| ready.last_heartbeat_time.clone()).map(|time| time.0.to_string());
+    let reported =
+        ready.and_then(|ready| ready.last_heartbeat_time.clone()).map(|time| time.0.to_string());
     format!("{} {}", renewed.unwrap_or_default(), reported.unwrap_or_default())
 }

@@ -4,17 +4,17 @@
 //! Pods and clears stale `DisruptionTarget` conditions. A missing node is confirmed with the API
 //! server first.
 
-use crate::{
-    Tasks,
-    informers::Informers,
-    limits,
-    writes::{self, FIELD_MANAGER},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
 };
+
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Client;
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta, object_key},
     patch::{Patch, is_not_found, patch_status},
@@ -25,16 +25,27 @@ use piecework_reconcile::{
     podgc::{self, Cause, INTERVAL, NODE_GONE_MESSAGE, Removal, TERMINATED_THRESHOLD},
 };
 use serde_json::{Value, json};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
 use tokio::sync::Notify;
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
-    let controller =
-        PodGcController { client: client.clone(), clock: clock.clone(), pods: informers.pods.cache.clone(), nodes: informers.nodes.cache.clone() };
+use crate::{
+    Tasks,
+    informers::Informers,
+    limits,
+    writes::{self, FIELD_MANAGER},
+};
+
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    tasks: &mut Tasks,
+) {
+    let controller = PodGcController {
+        client: client.clone(),
+        clock: clock.clone(),
+        pods: informers.pods.cache.clone(),
+        nodes: informers.nodes.cache.clone(),
+    };
     let burst = Arc::new(Notify::new());
     let (wake, mut added) = (burst.clone(), 0);
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
@@ -48,7 +59,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         controller.pods.synced().await;
         controller.nodes.synced().await;
         let mut missing = BTreeMap::new();
-        let mut ticks = tokio::time::interval(Duration::try_from(INTERVAL).unwrap_or(Duration::from_secs(20)));
+        let mut ticks =
+            tokio::time::interval(Duration::try_from(INTERVAL).unwrap_or(Duration::from_secs(20)));
         loop {
             tokio::select! {
                 biased;
@@ -68,38 +80,63 @@ struct PodGcController {
 }
 
 impl PodGcController {
-    async fn sync(&self, missing: BTreeMap<String, jiff::Timestamp>) -> BTreeMap<String, jiff::Timestamp> {
+    async fn sync(
+        &self,
+        missing: BTreeMap<String, jiff::Timestamp>,
+    ) -> BTreeMap<String, jiff::Timestamp> {
         let now = self.clock.now();
         let pods = self.pods.list();
         let cached_nodes = self.nodes.list();
-        let nodes: BTreeSet<String> = cached_nodes.iter().map(|node| object_key(&node.metadata)).collect();
+        let nodes: BTreeSet<String> =
+            cached_nodes.iter().map(|node| object_key(&node.metadata)).collect();
         let out_of_service = podgc::out_of_service(cached_nodes.iter().map(AsRef::as_ref));
         let missing = podgc::track_missing_nodes(&pods, &nodes, &missing, now);
-        let removals = podgc::collect(&pods, &nodes, &out_of_service, &missing, TERMINATED_THRESHOLD, now);
+        let removals =
+            podgc::collect(&pods, &nodes, &out_of_service, &missing, TERMINATED_THRESHOLD, now);
         // Sequential deletion could not keep up with a large Job.
-        let removed = stream::iter(&removals).for_each_concurrent(limits::POD_GC_REQUESTS, |removal| async {
-            if let Err(error) = self.remove(removal, &pods, now).await {
-                crate::worker::log_sync_error("pod-gc", &removal.pod.name, &error);
-            }
-        });
+        let removed =
+            stream::iter(&removals).for_each_concurrent(limits::POD_GC_REQUESTS, |removal| async {
+                if let Err(error) = self.remove(removal, &pods, now).await {
+                    crate::worker::log_sync_error("pod-gc", &removal.pod.name, &error);
+                }
+            });
         removed.await;
         for pod in pods.iter().filter(|pod| podgc::has_stale_disruption(pod, now)) {
             if let Err(error) = self.clear_disruption_target(pod, now).await {
-                tracing::debug!(pod = pod.metadata.name, %error, "failed to clear a stale DisruptionTarget condition; will retry");
+                tracing::debug!(
+                    pod = pod.metadata.name,
+                    %error,
+                    "failed to clear a stale DisruptionTarget condition; will retry"
+                );
             }
         }
         missing
     }
 
-    async fn remove(&self, removal: &Removal, pods: &[Arc<Pod>], now: jiff::Timestamp) -> Result<(), kube::Error> {
+    async fn remove(
+        &self,
+        removal: &Removal,
+        pods: &[Arc<Pod>],
+        now: jiff::Timestamp,
+    ) -> Result<(), kube::Error> {
         if removal.cause == Cause::NodeGone && self.node_exists(removal, pods).await? {
             return Ok(());
         }
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &removal.pod.namespace);
         if removal.fail_first {
             let generation = find_cached(removal, pods).and_then(|pod| pod.metadata.generation);
-            let document = json!({"metadata": {"uid": removal.pod.uid}, "status": failed_status(removal.cause, generation, now)});
-            match patch_status::<Pod>(&api, &removal.pod.name, FIELD_MANAGER, &Patch::Strategic(document)).await {
+            let document = json!({
+                "metadata": {"uid": removal.pod.uid},
+                "status": failed_status(removal.cause, generation, now),
+            });
+            match patch_status::<Pod>(
+                &api,
+                &removal.pod.name,
+                FIELD_MANAGER,
+                &Patch::Strategic(document),
+            )
+            .await
+            {
                 Err(error) if is_not_found(&error) => return Ok(()),
                 outcome => drop(outcome?),
             }
@@ -108,17 +145,30 @@ impl PodGcController {
     }
 
     /// Conditional on the cached version, because the condition may have been set again.
-    async fn clear_disruption_target(&self, pod: &Pod, now: jiff::Timestamp) -> Result<(), kube::Error> {
+    async fn clear_disruption_target(
+        &self,
+        pod: &Pod,
+        now: jiff::Timestamp,
+    ) -> Result<(), kube::Error> {
         let pod = ObjectRef::from_meta(&pod.metadata);
         let mut condition = writes::disruption_target(None, "", "", now);
         condition["status"] = json!("False");
-        let document = json!({"metadata": {"resourceVersion": pod.resource_version}, "status": {"conditions": [condition]}});
+        let document = json!({
+            "metadata": {"resourceVersion": pod.resource_version},
+            "status": {"conditions": [condition]},
+        });
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
-        patch_status::<Pod>(&api, &pod.name, FIELD_MANAGER, &Patch::Strategic(document)).await.map(drop)
+        patch_status::<Pod>(&api, &pod.name, FIELD_MANAGER, &Patch::Strategic(document))
+            .await
+            .map(drop)
     }
 
     async fn node_exists(&self, removal: &Removal, pods: &[Arc<Pod>]) -> Result<bool, kube::Error> {
-        let Some(node) = find_cached(removal, pods).and_then(|pod| pod.spec.as_ref()?.node_name.clone()) else { return Ok(true) };
+        let Some(node) =
+            find_cached(removal, pods).and_then(|pod| pod.spec.as_ref()?.node_name.clone())
+        else {
+            return Ok(true);
+        };
         Ok(find(&Api::<Node>::all(self.client.clone()), &node).await?.is_some())
     }
 }
@@ -135,7 +185,12 @@ fn failed_status(cause: Cause, generation: Option<i64>, now: jiff::Timestamp) ->
         status["observedGeneration"] = Value::from(generation);
     }
     if cause == Cause::NodeGone {
-        status["conditions"] = json!([writes::disruption_target(generation, "DeletionByPodGC", NODE_GONE_MESSAGE, now)]);
+        status["conditions"] = json!([writes::disruption_target(
+            generation,
+            "DeletionByPodGC",
+            NODE_GONE_MESSAGE,
+            now
+        )]);
     }
     status
 }
@@ -148,7 +203,10 @@ mod tests {
     fn failed_status_sets_observed_generation() {
         let now = jiff::Timestamp::UNIX_EPOCH;
         let status = failed_status(Cause::NodeGone, Some(3), now);
-        assert_eq!((&status["observedGeneration"], &status["conditions"][0]["observedGeneration"]), (&json!(3), &json!(3)));
+        assert_eq!(
+            (&status["observedGeneration"], &status["conditions"][0]["observedGeneration"]),
+            (&json!(3), &json!(3))
+        );
         assert_eq!(failed_status(Cause::Unscheduled, None, now), json!({"phase": "Failed"}));
     }
 }

@@ -37,7 +37,8 @@ pub fn namespaced_kinds() -> Vec<&'static Kind> {
         (_, "Event") => 4,
         _ => 3,
     };
-    let mut kinds: Vec<&Kind> = kinds::kinds().iter().filter(|kind| kind.namespaced() && rank(kind) < 5).collect();
+    let mut kinds: Vec<&Kind> =
+        kinds::kinds().iter().filter(|kind| kind.namespaced() && rank(kind) < 5).collect();
     kinds.sort_by_key(|kind| rank(kind));
     kinds
 }

@@ -1,17 +1,19 @@
 //! The worker loop shared by the controllers. Failed keys are retried indefinitely with backoff.
 
-use crate::limits;
-use jiff::Timestamp;
-use piecework_client::{
-    backoff::RetryLimits,
-    error_log::{RecentErrors, is_stale_cache_error, format_api_error},
-    workqueue::Workqueue,
-};
 use std::{
     fmt::{Debug, Display},
     future::Future,
     time::Duration,
 };
+
+use jiff::Timestamp;
+use piecework_client::{
+    backoff::RetryLimits,
+    error_log::{RecentErrors, format_api_error, is_stale_cache_error},
+    workqueue::Workqueue,
+};
+
+use crate::limits;
 
 /// When to sync a key again if no event arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,13 +40,16 @@ static RECENT_ERRORS: RecentErrors = RecentErrors::new();
 /// Backoff after a failed sync.
 pub const RETRY: RetryLimits = RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP };
 /// A faster backoff for failures that usually come from a stale cache.
-pub const CONFLICT_RETRY: RetryLimits = RetryLimits { base: limits::CONFLICT_RETRY_BASE, cap: limits::RETRY_CAP };
+pub const CONFLICT_RETRY: RetryLimits =
+    RetryLimits { base: limits::CONFLICT_RETRY_BASE, cap: limits::RETRY_CAP };
 
 /// Logs a sync error: as a warning if it is new and unexpected, and at debug level otherwise.
 pub fn log_sync_error(controller: &'static str, key: &impl Debug, error: &impl Display) {
     let message = format_api_error(error);
     // Ignore digits when deduplicating, because errors from a full store include its size.
-    if !is_stale_cache_error(&message) && RECENT_ERRORS.insert(&message.replace(char::is_numeric, "")) {
+    if !is_stale_cache_error(&message)
+        && RECENT_ERRORS.insert(&message.replace(char::is_numeric, ""))
+    {
         tracing::warn!(controller, ?key, "sync failed; will retry: {message}");
     } else {
         tracing::debug!(controller, ?key, "sync failed again: {message}");
@@ -52,8 +57,11 @@ pub fn log_sync_error(controller: &'static str, key: &impl Debug, error: &impl D
 }
 
 /// Processes keys from `queue` forever. `controller` identifies the worker in logs.
-pub async fn run_worker<K, E, F>(queue: Workqueue<K>, controller: &'static str, sync: impl Fn(K) -> F)
-where
+pub async fn run_worker<K, E, F>(
+    queue: Workqueue<K>,
+    controller: &'static str,
+    sync: impl Fn(K) -> F,
+) where
     K: Ord + Clone + Debug,
     E: Display,
     F: Future<Output = Result<Requeue, E>>,

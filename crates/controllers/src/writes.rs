@@ -3,7 +3,8 @@
 //! Every write has a UID precondition. Deletions and metadata removals succeed if the object is
 //! already gone.
 
-use crate::limits::{DISRUPTION_CONFLICTS, REQUESTS_PER_STAGE};
+use std::fmt::Debug;
+
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -12,8 +13,8 @@ use kube::{
     api::{DeleteParams, PostParams, Preconditions, PropagationPolicy},
 };
 use piecework_api::{pod::has_terminated, strategy::time};
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     metadata_only::{self, StoredVersion},
     patch::{Patch, is_conflict, patch_status},
     path::find,
@@ -21,7 +22,8 @@ use piecework_client::{
 use piecework_codec::Codec;
 use piecework_reconcile::ownership::ObjectRef;
 use serde_json::{Value, json};
-use std::fmt::Debug;
+
+use crate::limits::{DISRUPTION_CONFLICTS, REQUESTS_PER_STAGE};
 
 /// The field manager for all controller writes.
 pub const FIELD_MANAGER: &str = "piecework-controllers";
@@ -44,15 +46,30 @@ pub enum WriteOutcome {
 /// # Errors
 ///
 /// Fails if the request fails, or if `if_unchanged` is set and the resource version differs.
-pub async fn remove_finalizer<K>(api: &Api<K>, object: &ObjectRef, finalizer: &str, if_unchanged: bool) -> Result<Option<StoredVersion>, Error>
+pub async fn remove_finalizer<K>(
+    api: &Api<K>,
+    object: &ObjectRef,
+    finalizer: &str,
+    if_unchanged: bool,
+) -> Result<Option<StoredVersion>, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
-    let mut metadata = piecework_json::json!({"uid": object.uid, "$deleteFromPrimitiveList/finalizers": [finalizer]});
+    let mut metadata = piecework_json::json!({
+        "uid": object.uid,
+        "$deleteFromPrimitiveList/finalizers": [finalizer],
+    });
     if if_unchanged {
         metadata["resourceVersion"] = object.resource_version.clone().into();
     }
-    match metadata_only::patch(api, &object.name, FIELD_MANAGER, &Patch::Strategic(piecework_json::json!({"metadata": metadata}))).await {
+    match metadata_only::patch(
+        api,
+        &object.name,
+        FIELD_MANAGER,
+        &Patch::Strategic(piecework_json::json!({"metadata": metadata})),
+    )
+    .await
+    {
         Ok(stored) => Ok(Some(stored)),
         Err(error) => resolve_error(api, object, error, if_unchanged).await.map(|_| None),
     }
@@ -63,16 +80,33 @@ where
 /// # Errors
 ///
 /// Fails if the resource version differs or the request fails.
-pub async fn drop_owners<K>(api: &Api<K>, object: &ObjectRef, owner_uids: &[String], finalizers: &[&str]) -> Result<WriteOutcome, Error>
+pub async fn drop_owners<K>(
+    api: &Api<K>,
+    object: &ObjectRef,
+    owner_uids: &[String],
+    finalizers: &[&str],
+) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
-    let references: Vec<Value> = owner_uids.iter().map(|uid| json!({"$patch": "delete", "uid": uid})).collect();
-    let mut metadata = json!({"uid": object.uid, "resourceVersion": object.resource_version, "ownerReferences": references});
+    let references: Vec<Value> =
+        owner_uids.iter().map(|uid| json!({"$patch": "delete", "uid": uid})).collect();
+    let mut metadata = json!({
+        "uid": object.uid,
+        "resourceVersion": object.resource_version,
+        "ownerReferences": references,
+    });
     if !finalizers.is_empty() {
         metadata["$deleteFromPrimitiveList/finalizers"] = json!(finalizers);
     }
-    match metadata_only::patch(api, &object.name, FIELD_MANAGER, &Patch::Strategic(json!({"metadata": metadata}))).await {
+    match metadata_only::patch(
+        api,
+        &object.name,
+        FIELD_MANAGER,
+        &Patch::Strategic(json!({"metadata": metadata})),
+    )
+    .await
+    {
         Ok(_) => Ok(WriteOutcome::Applied),
         Err(error) => resolve_error(api, object, error, true).await,
     }
@@ -80,9 +114,19 @@ where
 
 /// Builds the `DisruptionTarget` condition, which lets a Job distinguish disruptions from failures.
 /// `generation` becomes `observedGeneration`.
-pub fn disruption_target(generation: Option<i64>, reason: &str, message: &str, now: Timestamp) -> Value {
-    let mut condition =
-        json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message, "lastTransitionTime": time(now)});
+pub fn disruption_target(
+    generation: Option<i64>,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> Value {
+    let mut condition = json!({
+        "type": "DisruptionTarget",
+        "status": "True",
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": time(now),
+    });
     if let Some(generation) = generation {
         condition["observedGeneration"] = Value::from(generation);
     }
@@ -98,7 +142,9 @@ pub fn disruption_target(generation: Option<i64>, reason: &str, message: &str, n
 ///
 /// Fails if a request fails, including when the Pod is not found.
 pub async fn mark_disrupted(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> Result<bool, Error> {
-    let mark = |metadata: Value| Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [target]}}));
+    let mark = |metadata: Value| {
+        Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [target]}}))
+    };
     let mut version = pod.resource_version.clone();
     for _ in 0..DISRUPTION_CONFLICTS {
         let conditional = mark(json!({"uid": pod.uid, "resourceVersion": version}));
@@ -107,7 +153,10 @@ pub async fn mark_disrupted(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> R
             result => return result.map(|_| true),
         }
         match find(api, &pod.name).await? {
-            Some(found) if found.metadata.uid.as_deref() == Some(pod.uid.as_str()) && !has_terminated(&found) => {
+            Some(found)
+                if found.metadata.uid.as_deref() == Some(pod.uid.as_str())
+                    && !has_terminated(&found) =>
+            {
                 version = found.metadata.resource_version.unwrap_or_default();
             }
             _ => return Ok(false),
@@ -123,11 +172,21 @@ pub async fn mark_disrupted(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> R
 /// # Errors
 ///
 /// Fails if the request fails, unless the object is already deleted.
-pub async fn delete<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<WriteOutcome, Error>
+pub async fn delete<K>(
+    api: &Api<K>,
+    object: &ObjectRef,
+    propagation: PropagationPolicy,
+) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
-    delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, false).await
+    delete_if(
+        api,
+        object,
+        DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() },
+        false,
+    )
+    .await
 }
 
 /// Deletes the Pod without a grace period, preserving any earlier propagation policy.
@@ -145,19 +204,36 @@ pub async fn force_delete(api: &Api<Pod>, pod: &ObjectRef) -> Result<WriteOutcom
 /// # Errors
 ///
 /// Fails if the resource version differs or the request fails.
-pub async fn delete_if_unchanged<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<WriteOutcome, Error>
+pub async fn delete_if_unchanged<K>(
+    api: &Api<K>,
+    object: &ObjectRef,
+    propagation: PropagationPolicy,
+) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
-    delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, true).await
+    delete_if(
+        api,
+        object,
+        DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() },
+        true,
+    )
+    .await
 }
 
-async fn delete_if<K>(api: &Api<K>, object: &ObjectRef, parameters: DeleteParams, versioned: bool) -> Result<WriteOutcome, Error>
+async fn delete_if<K>(
+    api: &Api<K>,
+    object: &ObjectRef,
+    parameters: DeleteParams,
+    versioned: bool,
+) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
-    let preconditions =
-        Preconditions { uid: Some(object.uid.clone()), resource_version: versioned.then(|| object.resource_version.clone()) };
+    let preconditions = Preconditions {
+        uid: Some(object.uid.clone()),
+        resource_version: versioned.then(|| object.resource_version.clone()),
+    };
     let parameters = parameters.preconditions(preconditions);
     match metadata_only::delete(api, &object.name, &parameters).await {
         Ok(()) => Ok(WriteOutcome::Applied),
@@ -174,7 +250,8 @@ pub async fn run_all<R, E, F>(requests: Vec<F>) -> Result<(), E>
 where
     F: Future<Output = Result<R, E>>,
 {
-    let outcomes: Vec<Result<R, E>> = stream::iter(requests).buffered(REQUESTS_PER_STAGE).collect().await;
+    let outcomes: Vec<Result<R, E>> =
+        stream::iter(requests).buffered(REQUESTS_PER_STAGE).collect().await;
     outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
@@ -190,7 +267,10 @@ pub fn error_message(error: &Error) -> String {
 /// failed.
 pub fn has_unknown_outcome(error: &kube::Error) -> bool {
     match error {
-        kube::Error::Api(status) => matches!(status.code, 502 | 504) || (status.code == 500 && status.message.contains("etcdserver:")),
+        kube::Error::Api(status) => {
+            matches!(status.code, 502 | 504)
+                || (status.code == 500 && status.message.contains("etcdserver:"))
+        }
         _ => true,
     }
 }
@@ -198,47 +278,91 @@ pub fn has_unknown_outcome(error: &kube::Error) -> bool {
 /// Returns `true` if a create was rejected because its namespace is terminating (spec/jobs.md 4.8).
 pub fn is_namespace_terminating(error: &Error) -> bool {
     let Error::Api(status) = error else { return false };
-    status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == "NamespaceTerminating")
+    status
+        .details
+        .iter()
+        .flat_map(|details| &details.causes)
+        .any(|cause| cause.reason == "NamespaceTerminating")
 }
 
 /// Converts a write error to success if the object is deleted. If `versioned` is set, conflicts are
 /// always returned.
-async fn resolve_error<K>(api: &Api<K>, object: &ObjectRef, error: Error, versioned: bool) -> Result<WriteOutcome, Error>
+async fn resolve_error<K>(
+    api: &Api<K>,
+    object: &ObjectRef,
+    error: Error,
+    versioned: bool,
+) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
     if versioned && is_conflict(&error) {
         return Err(error);
     }
-    metadata_only::ignore_if_deleted(api, &object.name, &object.uid, error).await.map(|()| WriteOutcome::AlreadyDeleted)
+    metadata_only::ignore_if_deleted(api, &object.name, &object.uid, error)
+        .await
+        .map(|()| WriteOutcome::AlreadyDeleted)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use piecework_api::pod::condition;
     use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
     use piecework_store::{EmbeddedOptions, EmbeddedStore};
 
+    use super::*;
+
     #[tokio::test]
     async fn does_not_mark_finished_pod_as_disrupted() {
         let directory = tempfile::tempdir().unwrap();
-        let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+        let store =
+            EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
+                .unwrap();
         let pki = Pki::open(directory.path()).unwrap();
         let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
         let token_key = pki.token_key().unwrap();
-        let server = ApiServer::new(Options { store, advertise: "127.0.0.1:6443".into(), kubelet_client, token_key }).await.unwrap();
-        let client = kube::Client::new(server.in_process(Identity::new("admin", &["system:masters"])), "default");
+        let server = ApiServer::new(Options {
+            store,
+            advertise: "127.0.0.1:6443".into(),
+            kubelet_client,
+            token_key,
+        })
+        .await
+        .unwrap();
+        let client = kube::Client::new(
+            server.in_process(Identity::new("admin", &["system:masters"])),
+            "default",
+        );
         let api: Api<Pod> = Api::default_namespaced(client);
         for (name, phase, expected) in [("runs", "Running", true), ("failed", "Failed", false)] {
-            let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-            let created = api.create(&post_params(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
-            patch_status::<Pod>(&api, name, "agent", &Patch::Merge(json!({"status": {"phase": phase}}))).await.unwrap();
-            let target = disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
-            let marked = mark_disrupted(&api, &ObjectRef::from_meta(&created.metadata), target).await.unwrap();
+            let pod = json!({
+                "metadata": {"name": name},
+                "spec": {"containers": [{"name": "c", "image": "i"}]},
+            });
+            let created = api
+                .create(&post_params(), &piecework_codec::from_value(pod).unwrap())
+                .await
+                .unwrap();
+            patch_status::<Pod>(
+                &api,
+                name,
+                "agent",
+                &Patch::Merge(json!({"status": {"phase": phase}})),
+            )
+            .await
+            .unwrap();
+            let target =
+                disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
+            let marked = mark_disrupted(&api, &ObjectRef::from_meta(&created.metadata), target)
+                .await
+                .unwrap();
             let stored = api.get(name).await.unwrap();
-            assert_eq!((marked, condition(&stored, "DisruptionTarget").is_some()), (expected, expected), "{phase}");
+            assert_eq!(
+                (marked, condition(&stored, "DisruptionTarget").is_some()),
+                (expected, expected),
+                "{phase}"
+            );
         }
     }
 }

@@ -19,7 +19,12 @@ pub struct FairQueue<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        FairQueue { len: 0, items: VecDeque::new(), children: BTreeMap::new(), order: VecDeque::new() }
+        FairQueue {
+            len: 0,
+            items: VecDeque::new(),
+            children: BTreeMap::new(),
+            order: VecDeque::new(),
+        }
     }
 }
 
@@ -35,7 +40,9 @@ impl<T> FairQueue<T> {
     }
 
     pub(crate) fn contains_flow(&self, flow: &[u64]) -> bool {
-        flow.iter().try_fold(self, |parent, id| parent.children.get(id)).is_some_and(|child| child.len > 0)
+        flow.iter()
+            .try_fold(self, |parent, id| parent.children.get(id))
+            .is_some_and(|child| child.len > 0)
     }
 
     /// Appends an item to `flow`, given from broadest to narrowest. All flows must have the same
@@ -103,13 +110,19 @@ mod tests {
     fn drain(mut queue: FairQueue<&str>) -> String {
         let len = queue.len();
         let items: Vec<&str> = std::iter::from_fn(|| queue.pop()).collect();
-        assert_eq!((items.len(), queue.len, queue.children.len(), queue.order.len()), (len, 0, 0, 0));
+        assert_eq!(
+            (items.len(), queue.len, queue.children.len(), queue.order.len()),
+            (len, 0, 0, 0)
+        );
         items.join(" ")
     }
 
     #[test]
     fn share_is_independent_of_subflow_count() {
-        assert_eq!(drain(queue("ax1 ax2 ax3 ay1 az1 bx1 bx2 cx1")), "ax1 bx1 cx1 ay1 bx2 az1 ax2 ax3");
+        assert_eq!(
+            drain(queue("ax1 ax2 ax3 ay1 az1 bx1 bx2 cx1")),
+            "ax1 bx1 cx1 ay1 bx2 az1 ax2 ax3"
+        );
     }
 
     #[test]
@@ -118,7 +131,10 @@ mod tests {
         for removed in ["ax1", "bx1", "dx1"] {
             queue.retain(&flow(removed), |item| *item != removed);
         }
-        assert_eq!(["ax", "az", "bx"].map(|id| queue.contains_flow(&flow(id))), [true, false, false]);
+        assert_eq!(
+            ["ax", "az", "bx"].map(|id| queue.contains_flow(&flow(id))),
+            [true, false, false]
+        );
         assert_eq!(drain(queue), "ax2 cx1 ay1");
     }
 }

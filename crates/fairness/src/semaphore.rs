@@ -102,8 +102,11 @@ mod tests {
     fn cancelled_waiter_does_not_leak_seat() {
         let seats = Seats::new(1);
         let seat = seats.acquire(&[1]).now_or_never().expect("a seat is free");
-        let (mut cancelled, mut granted) = (Box::pin(seats.acquire(&[2])), Box::pin(seats.acquire(&[3])));
-        assert!((&mut cancelled).now_or_never().is_none() && (&mut granted).now_or_never().is_none());
+        let (mut cancelled, mut granted) =
+            (Box::pin(seats.acquire(&[2])), Box::pin(seats.acquire(&[3])));
+        assert!(
+            (&mut cancelled).now_or_never().is_none() && (&mut granted).now_or_never().is_none()
+        );
         drop(cancelled);
         assert_eq!(seats.lock().waiting.len(), 1);
         drop(seat);

@@ -23,9 +23,16 @@ pub enum Durability {
 ///
 /// # Errors
 ///
-/// Returns the underlying OS error. `path` is unchanged unless only the final directory sync failed.
-pub fn write_atomic(path: &Path, contents: &[u8], mode: u32, durability: Durability) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+/// Returns the underlying OS error. `path` is unchanged unless only the final directory sync
+/// failed.
+pub fn write_atomic(
+    path: &Path,
+    contents: &[u8],
+    mode: u32,
+    durability: Durability,
+) -> io::Result<()> {
+    let directory =
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // `tempfile_in` would wrap errors, which hides `raw_os_error` from callers.
     let create = |path: &Path| File::options().write(true).create_new(true).mode(0o600).open(path);
     let (mut file, temporary) = tempfile::Builder::new().make_in(directory, create)?.into_parts();
@@ -46,7 +53,11 @@ pub fn write_atomic(path: &Path, contents: &[u8], mode: u32, durability: Durabil
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     // A writable directory may be unreadable, and some filesystems cannot sync directories.
     match File::open(path).and_then(|directory| directory.sync_all()) {
-        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => Ok(()),
+        Err(error)
+            if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) =>
+        {
+            Ok(())
+        }
         result => result,
     }
 }
@@ -61,7 +72,9 @@ mod tests {
     fn replaces_contents_and_mode() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
-        for (contents, mode, durability) in [("old and long", 0o400, Durability::Synced), ("new", 0o666, Durability::Unsynced)] {
+        for (contents, mode, durability) in
+            [("old and long", 0o400, Durability::Synced), ("new", 0o666, Durability::Unsynced)]
+        {
             write_atomic(&path, contents.as_bytes(), mode, durability).unwrap();
             assert_eq!(fs::read_to_string(&path).unwrap(), contents);
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, mode);

@@ -15,7 +15,10 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, FileType, Mode, OFlags, RawDir, ResolveFlags, SeekFrom, fstat, openat2, seek, tell, unlinkat},
+    fs::{
+        AtFlags, FileType, Mode, OFlags, RawDir, ResolveFlags, SeekFrom, fstat, openat2, seek,
+        tell, unlinkat,
+    },
     io::Errno,
 };
 
@@ -33,13 +36,24 @@ const LISTING_BYTES: usize = 4 << 10;
 /// Returns `NotFound` if `path` does not exist. Otherwise returns the first failure, with the path
 /// of the entry.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
-    let missing_name = || io::Error::new(io::ErrorKind::InvalidInput, format!("cannot remove {}: the path has no file name", path.display()));
+    let missing_name = || {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("cannot remove {}: the path has no file name", path.display()),
+        )
+    };
     let name = CString::new(path.file_name().ok_or_else(missing_name)?.as_bytes())?;
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let parent = rustix::fs::open(parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let parent =
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent = rustix::fs::open(
+        parent,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     let top = match open(&parent, &name) {
         Err(Errno::NOTDIR | Errno::LOOP) => {
-            return unlink(&parent, &name, AtFlags::empty()).map_err(|error| path_error(&parent, &name, error));
+            return unlink(&parent, &name, AtFlags::empty())
+                .map_err(|error| path_error(&parent, &name, error));
         }
         // This case is common, so skip the costly path lookup for the error message.
         Err(Errno::NOENT) => return Err(Errno::NOENT.into()),
@@ -68,14 +82,22 @@ impl Removal {
             for (file_type, name) in &entries {
                 match file_type {
                     // Some filesystems do not report file types.
-                    FileType::Directory | FileType::Unknown => self.remove(directory, name, depth + 1, listing),
+                    FileType::Directory | FileType::Unknown => {
+                        self.remove(directory, name, depth + 1, listing)
+                    }
                     _ => self.record(unlink(directory, name, AtFlags::empty()), directory, name),
                 }
             }
         }
     }
 
-    fn remove(&mut self, parent: &OwnedFd, name: &CStr, depth: usize, listing: &mut [MaybeUninit<u8>]) {
+    fn remove(
+        &mut self,
+        parent: &OwnedFd,
+        name: &CStr,
+        depth: usize,
+        listing: &mut [MaybeUninit<u8>],
+    ) {
         let removed = match open(parent, name) {
             Ok(directory) => {
                 if depth < MAX_DEPTH {
@@ -136,10 +158,15 @@ fn clear_iteratively(mut directory: OwnedFd, listing: &mut [MaybeUninit<u8>]) ->
 
 /// Removes entries up to the first non-empty subdirectory, and returns it with the offset at which
 /// to resume.
-fn clear_until_nonempty(directory: &OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<Option<(OwnedFd, u64)>> {
+fn clear_until_nonempty(
+    directory: &OwnedFd,
+    listing: &mut [MaybeUninit<u8>],
+) -> io::Result<Option<(OwnedFd, u64)>> {
     loop {
         let offset = tell(directory)?;
-        let Some(entries) = read_entries(directory, listing).map_err(|error| path_error(directory, c".", error))? else {
+        let Some(entries) =
+            read_entries(directory, listing).map_err(|error| path_error(directory, c".", error))?
+        else {
             return Ok(None);
         };
         for (_, name) in &entries {
@@ -150,7 +177,9 @@ fn clear_until_nonempty(directory: &OwnedFd, listing: &mut [MaybeUninit<u8>]) ->
             match removed {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(Errno::NOTEMPTY) => {
-                    return open(directory, name).map(|inner| Some((inner, offset))).map_err(|error| path_error(directory, name, error));
+                    return open(directory, name)
+                        .map(|inner| Some((inner, offset)))
+                        .map_err(|error| path_error(directory, name, error));
                 }
                 Err(error) => return Err(path_error(directory, name, error)),
             }
@@ -161,7 +190,11 @@ fn clear_until_nonempty(directory: &OwnedFd, listing: &mut [MaybeUninit<u8>]) ->
 fn path_error(parent: &OwnedFd, name: &CStr, error: Errno) -> io::Error {
     let parent = fs::read_link(format!("/proc/self/fd/{}", parent.as_raw_fd())).unwrap_or_default();
     let path = parent.join(OsStr::from_bytes(name.to_bytes()));
-    let reason = if error == Errno::BUSY { "something is mounted there".to_owned() } else { error.to_string() };
+    let reason = if error == Errno::BUSY {
+        "something is mounted there".to_owned()
+    } else {
+        error.to_string()
+    };
     io::Error::new(io::Error::from(error).kind(), format!("{}: {reason}", path.display()))
 }
 
@@ -186,7 +219,10 @@ fn unlink(parent: &OwnedFd, name: &CStr, flags: AtFlags) -> Result<(), Errno> {
 }
 
 /// Reads one buffer of entries, omitting `.` and `..`. Returns `None` at the end of the directory.
-fn read_entries(directory: &OwnedFd, buffer: &mut [MaybeUninit<u8>]) -> Result<Option<Vec<(FileType, CString)>>, Errno> {
+fn read_entries(
+    directory: &OwnedFd,
+    buffer: &mut [MaybeUninit<u8>],
+) -> Result<Option<Vec<(FileType, CString)>>, Errno> {
     let mut reader = RawDir::new(directory, buffer);
     let mut entries = Vec::new();
     while let Some(entry) = reader.next().transpose()? {
@@ -229,7 +265,8 @@ mod tests {
         nest(&tree, 4_000);
         // Add more than one buffer of entries below the recursion limit.
         for name in 1..=500 {
-            fs::create_dir_all(tree.join(format!("{}{name}/inside", "d/".repeat(2 * MAX_DEPTH)))).unwrap();
+            fs::create_dir_all(tree.join(format!("{}{name}/inside", "d/".repeat(2 * MAX_DEPTH))))
+                .unwrap();
         }
         let remove = {
             let tree = tree.clone();
@@ -237,7 +274,13 @@ mod tests {
         };
         // `std::fs::remove_dir_all` uses 160 bytes per level and would overflow this stack at about
         // 1,600.
-        std::thread::Builder::new().stack_size(256 << 10).spawn(remove).unwrap().join().unwrap().unwrap();
+        std::thread::Builder::new()
+            .stack_size(256 << 10)
+            .spawn(remove)
+            .unwrap()
+            .join()
+            .unwrap()
+            .unwrap();
         assert!(!tree.exists());
     }
 
@@ -253,7 +296,11 @@ mod tests {
         symlink(in_root("outside"), in_root("link")).unwrap();
         remove_tree(&in_root("link")).unwrap();
         remove_tree(&in_root("tree")).unwrap();
-        assert!(fs::symlink_metadata(in_root("link")).is_err() && !in_root("tree").exists() && in_root("outside/kept").exists());
+        assert!(
+            fs::symlink_metadata(in_root("link")).is_err()
+                && !in_root("tree").exists()
+                && in_root("outside/kept").exists()
+        );
         for missing in ["tree", "no/tree"] {
             assert_eq!(remove_tree(&in_root(missing)).unwrap_err().kind(), io::ErrorKind::NotFound);
         }
@@ -272,7 +319,8 @@ mod tests {
         let mount_point = in_root("tree/a/mounted");
         // A bind mount has the same device number as its parent.
         mount_bind(in_root("outside"), &mount_point).unwrap();
-        let errors = [remove_tree(&in_root("tree")), remove_tree(&mount_point)].map(|result| result.map_err(|error| error.to_string()));
+        let errors = [remove_tree(&in_root("tree")), remove_tree(&mount_point)]
+            .map(|result| result.map_err(|error| error.to_string()));
         unmount(&mount_point, UnmountFlags::DETACH).unwrap();
         let expected = format!("{}: something is mounted there", mount_point.display());
         assert_eq!(errors, [Err(expected.clone()), Err(expected)]);

@@ -18,7 +18,8 @@ pub enum Error {
     #[error("pull {reference}: {message}")]
     Denied { reference: String, message: String },
     /// The host image was requested but is not enabled.
-    #[error("the image {name} exposes the host's root filesystem and is disabled; enable it with --allow-host-image", name = host::NAME)]
+    #[error("the image {name} exposes the host's root filesystem and is disabled; \
+         enable it with --allow-host-image", name = host::NAME)]
     HostImage,
     /// The image or archive is malformed or unsupported.
     #[error("{0}")]
@@ -40,15 +41,22 @@ impl Error {
     /// Copies the error for each caller that waited on the same pull.
     pub(crate) fn duplicate(&self) -> Self {
         match self {
-            Self::InvalidReference(text, reason) => Self::InvalidReference(text.clone(), reason.clone()),
+            Self::InvalidReference(text, reason) => {
+                Self::InvalidReference(text.clone(), reason.clone())
+            }
             Self::NotFound(name) => Self::NotFound(name.clone()),
-            Self::Pull { reference, message } => Self::Pull { reference: reference.clone(), message: message.clone() },
-            Self::Denied { reference, message } => Self::Denied { reference: reference.clone(), message: message.clone() },
+            Self::Pull { reference, message } => {
+                Self::Pull { reference: reference.clone(), message: message.clone() }
+            }
+            Self::Denied { reference, message } => {
+                Self::Denied { reference: reference.clone(), message: message.clone() }
+            }
             Self::HostImage => Self::HostImage,
             Self::Invalid(message) => Self::Invalid(message.clone()),
-            Self::Io { context, source } => {
-                Self::Io { context: context.clone(), source: std::io::Error::new(source.kind(), source.to_string()) }
-            }
+            Self::Io { context, source } => Self::Io {
+                context: context.clone(),
+                source: std::io::Error::new(source.kind(), source.to_string()),
+            },
         }
     }
 }

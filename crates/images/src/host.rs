@@ -14,8 +14,7 @@ use std::{
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::XattrFlags;
 
-use crate::oci::reference::Reference;
-use crate::{Error, Image, ImageConfig};
+use crate::{Error, Image, ImageConfig, oci::reference::Reference};
 
 /// The image name. Its only tag is `latest`.
 pub const NAME: &str = "piecework.dev/host";
@@ -32,7 +31,9 @@ const MASK_DIRECTORY: &str = "cover";
 /// Returns whether `reference` names the host image.
 pub fn is_host_image(reference: &str) -> bool {
     // The prefix check avoids parsing most references.
-    reference.starts_with(NAME) && Reference::parse(reference).is_ok_and(|parsed| parsed.to_string() == format!("{NAME}:latest"))
+    reference.starts_with(NAME)
+        && Reference::parse(reference)
+            .is_ok_and(|parsed| parsed.to_string() == format!("{NAME}:latest"))
 }
 
 /// The host image with its mask layer mounted.
@@ -52,7 +53,9 @@ impl HostImage {
     ///
     /// Returns [`Error::Io`] if the tmpfs cannot be mounted or populated.
     pub fn mount(directory: &Path, hidden: &[&Path]) -> Result<Self, Error> {
-        let to_error = |source: io::Error| Error::io(format!("prepare the image {NAME} in {}", directory.display()), source);
+        let to_error = |source: io::Error| {
+            Error::io(format!("prepare the image {NAME} in {}", directory.display()), source)
+        };
         Self::mount_in(directory, hidden).map_err(to_error)
     }
 
@@ -60,13 +63,22 @@ impl HostImage {
         Self::unmount(directory)?;
         fs::create_dir_all(directory)?;
         // Use a tmpfs, because the mask must not be on the filesystem that it masks.
-        mount(Some("host-image"), directory, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("size=4m,mode=0700"))?;
+        mount(
+            Some("host-image"),
+            directory,
+            Some("tmpfs"),
+            MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
+            Some("size=4m,mode=0700"),
+        )?;
         let mask = directory.join(MASK_DIRECTORY);
         fs::create_dir(&mask)?;
         copy_attributes(Path::new("/"), &mask)?;
         let all: Vec<&Path> = HIDDEN.iter().map(Path::new).chain(hidden.iter().copied()).collect();
         // Hiding a directory also hides its descendants.
-        for path in all.iter().filter(|path| !all.iter().any(|other| other != *path && path.starts_with(other))) {
+        for path in all
+            .iter()
+            .filter(|path| !all.iter().any(|other| other != *path && path.starts_with(other)))
+        {
             hide(&mask, path)?;
         }
         for path in EMPTY.iter().map(Path::new) {
@@ -96,7 +108,11 @@ impl HostImage {
             digests: Vec::new(),
             size_bytes: 0,
             layers: self.layers.clone(),
-            config: ImageConfig { cmd: vec!["/bin/sh".to_owned()], env: vec![PATH.to_owned()], ..ImageConfig::default() },
+            config: ImageConfig {
+                cmd: vec!["/bin/sh".to_owned()],
+                env: vec![PATH.to_owned()],
+                ..ImageConfig::default()
+            },
             pulled: false,
         }
     }
@@ -147,7 +163,13 @@ mod tests {
             assert!(is_host_image(name), "{name}");
         }
         let digest = format!("piecework.dev/host@sha256:{}", "0".repeat(64));
-        for name in ["piecework.dev/host:1", "piecework.dev/hosts", "piecework.dev/host/x", "host", digest.as_str()] {
+        for name in [
+            "piecework.dev/host:1",
+            "piecework.dev/hosts",
+            "piecework.dev/host/x",
+            "host",
+            digest.as_str(),
+        ] {
             assert!(!is_host_image(name), "{name}");
         }
     }
@@ -167,14 +189,35 @@ mod tests {
             let root = mount_point.join("shown");
             fs::create_dir(&root).unwrap();
             let options = format!("lowerdir={}:{}", mask.display(), host_path.display());
-            mount(Some("overlay"), &root, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
+            mount(
+                Some("overlay"),
+                &root,
+                Some("overlay"),
+                MsFlags::MS_RDONLY,
+                Some(options.as_str()),
+            )
+            .unwrap();
             assert!(root.join("usr/bin/env").exists() && root.join("etc/passwd").exists());
-            for empty in ["proc", "sys", "dev", "run", "tmp", "var/tmp", secret.path().strip_prefix("/").unwrap().to_str().unwrap()] {
+            for empty in [
+                "proc",
+                "sys",
+                "dev",
+                "run",
+                "tmp",
+                "var/tmp",
+                secret.path().strip_prefix("/").unwrap().to_str().unwrap(),
+            ] {
                 assert_eq!(fs::read_dir(root.join(empty)).unwrap().count(), 0, "{empty}");
             }
-            assert_eq!(fs::metadata(root.join("tmp")).unwrap().mode(), fs::metadata("/tmp").unwrap().mode());
+            assert_eq!(
+                fs::metadata(root.join("tmp")).unwrap().mode(),
+                fs::metadata("/tmp").unwrap().mode()
+            );
             assert!(fs::metadata(root.join("etc/resolv.conf")).unwrap().is_file());
-            assert_eq!(fs::write(root.join("etc/passwd"), "x").unwrap_err().raw_os_error(), Some(nix::libc::EROFS));
+            assert_eq!(
+                fs::write(root.join("etc/passwd"), "x").unwrap_err().raw_os_error(),
+                Some(nix::libc::EROFS)
+            );
         }
         HostImage::unmount(&mount_point).unwrap();
         HostImage::unmount(&mount_point).unwrap();

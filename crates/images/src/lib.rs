@@ -43,7 +43,5 @@ mod tests;
 
 pub use error::Error;
 pub use image::{Image, ImageConfig};
-pub use oci::document::architecture;
-pub use oci::empty_image::write_empty_layout;
-pub use oci::reference;
+pub use oci::{document::architecture, empty_image::write_empty_layout, reference};
 pub use store::{ImageStore, import::Naming};

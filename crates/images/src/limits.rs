@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Bytes of an image manifest, an index or an `index.json`; the distribution specification asks registries to accept 4 MiB.
+/// Bytes of an image manifest, an index or an `index.json`; the distribution specification asks
+/// registries to accept 4 MiB.
 pub const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 /// Bytes of an image configuration.
 pub const MAX_CONFIG_BYTES: u64 = 8 << 20;

@@ -5,9 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::Error;
-use crate::csr::Purpose;
-use crate::identity::Identity;
+use crate::{Error, csr::Purpose, identity::Identity};
 
 const CA_FILE: &str = "ca.crt";
 
@@ -24,19 +22,24 @@ impl CertStore {
     ///
     /// Returns [`Error::File`] if it cannot be created.
     pub fn open(directory: &Path) -> Result<Self, Error> {
-        let failed = |source| Error::File { context: format!("use directory {}", directory.display()), source };
+        let failed = |source| Error::File {
+            context: format!("use directory {}", directory.display()),
+            source,
+        };
         piecework_fs::private::make_directory(directory).map_err(failed)?;
         Ok(CertStore { directory: directory.to_owned() })
     }
 
     fn read(&self, name: &str) -> Result<Option<String>, Error> {
         let path = self.directory.join(name);
-        piecework_fs::private::read(&path).map_err(|source| Error::File { context: format!("read {}", path.display()), source })
+        piecework_fs::private::read(&path)
+            .map_err(|source| Error::File { context: format!("read {}", path.display()), source })
     }
 
     fn write(&self, name: &str, text: &str) -> Result<(), Error> {
         let path = self.directory.join(name);
-        piecework_fs::private::write(&path, text).map_err(|source| Error::File { context: format!("write {}", path.display()), source })
+        piecework_fs::private::write(&path, text)
+            .map_err(|source| Error::File { context: format!("write {}", path.display()), source })
     }
 
     /// Reads the CA bundle, if there is one.
@@ -67,7 +70,10 @@ impl CertStore {
         Ok(self.read(&name)?.and_then(|text| match Identity::parse(&text) {
             Ok(identity) => Some(identity),
             Err(reason) => {
-                tracing::warn!("ignoring invalid certificate file {}: {reason}", self.directory.join(&name).display());
+                tracing::warn!(
+                    "ignoring invalid certificate file {}: {reason}",
+                    self.directory.join(&name).display()
+                );
                 None
             }
         }))

@@ -43,10 +43,16 @@ impl Server {
     pub fn parse(url: &str) -> Result<Self, Error> {
         let invalid = || Error::InvalidServerUrl(url.to_owned());
         let uri: Uri = url.parse().map_err(|_| invalid())?;
-        if uri.scheme_str() != Some("https") || !matches!(uri.path(), "" | "/") || uri.query().is_some() {
+        if uri.scheme_str() != Some("https")
+            || !matches!(uri.path(), "" | "/")
+            || uri.query().is_some()
+        {
             return Err(invalid());
         }
-        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(invalid)?;
+        let authority = uri
+            .authority()
+            .filter(|authority| !authority.as_str().contains('@'))
+            .ok_or_else(invalid)?;
         Ok(Server { authority: authority.clone() })
     }
 
@@ -79,14 +85,19 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 /// Starts a TLS configuration that trusts only `ca_pem`.
-fn tls_builder(ca_pem: &str) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>, Error> {
+fn tls_builder(
+    ca_pem: &str,
+) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>, Error> {
     let invalid = |error: String| Error::Config(format!("invalid CA certificate: {error}"));
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
-        roots.add(certificate.map_err(|error| invalid(error.to_string()))?).map_err(|error| invalid(error.to_string()))?;
+        roots
+            .add(certificate.map_err(|error| invalid(error.to_string()))?)
+            .map_err(|error| invalid(error.to_string()))?;
     }
-    let builder =
-        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(|error| invalid(error.to_string()))?;
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| invalid(error.to_string()))?;
     Ok(builder.with_root_certificates(roots))
 }
 
@@ -107,11 +118,19 @@ pub fn with_token(server: &Server, ca_pem: &str, token: &Token) -> Result<Client
 /// # Errors
 ///
 /// Returns [`Error::Config`] if the CA is invalid.
-pub fn with_certificate(server: &Server, ca_pem: &str, current: Arc<dyn ResolvesClientCert>) -> Result<Client, Error> {
+pub fn with_certificate(
+    server: &Server,
+    ca_pem: &str,
+    current: Arc<dyn ResolvesClientCert>,
+) -> Result<Client, Error> {
     Ok(client(server, tls_builder(ca_pem)?.with_client_cert_resolver(current), None))
 }
 
-pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<HeaderValue>) -> Client {
+pub(crate) fn client(
+    server: &Server,
+    tls: ClientConfig,
+    authorization: Option<HeaderValue>,
+) -> Client {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
@@ -120,7 +139,11 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
     connector.set_keepalive_interval(Some(limits::KEEPALIVE_INTERVAL));
     connector.set_keepalive_retries(Some(limits::KEEPALIVE_RETRIES));
     connector.set_tcp_user_timeout(Some(limits::TCP_USER_TIMEOUT));
-    let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().wrap_connector(connector);
+    let https = HttpsConnectorBuilder::new()
+        .with_tls_config(tls)
+        .https_only()
+        .enable_http1()
+        .wrap_connector(connector);
     let mut builder = HttpClient::builder(TokioExecutor::new());
     builder.pool_timer(TokioTimer::new()).pool_idle_timeout(limits::POOL_IDLE_TIMEOUT);
     let new_pool = Arc::new(move || builder.build::<_, Body>(https.clone()));
@@ -139,7 +162,8 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
             if let Some(authorization) = authorization {
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
-            let http: HttpClient<_, Body> = pool.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let http: HttpClient<_, Body> =
+                pool.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let is_streaming = is_watch(&request);
             let response = async {
                 let (head, mut body) = with_timeout(http.request(request)).await??.into_parts();
@@ -166,7 +190,12 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
 
 /// Applies the response timeout to the headers or to one body frame.
 async fn with_timeout<T>(future: impl Future<Output = T>) -> io::Result<T> {
-    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no response after {} s", limits::RESPONSE_TIMEOUT.as_secs()));
+    let timed_out = |_| {
+        io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("no response after {} s", limits::RESPONSE_TIMEOUT.as_secs()),
+        )
+    };
     tokio::time::timeout(limits::RESPONSE_TIMEOUT, future).await.map_err(timed_out)
 }
 
@@ -174,17 +203,30 @@ async fn with_timeout<T>(future: impl Future<Output = T>) -> io::Result<T> {
 pub(crate) fn classify_error(operation: &str, error: kube::Error) -> Error {
     match error {
         kube::Error::Api(status) if matches!(status.code, 401 | 403) => {
-            let hint = if status.code == 401 { ": the token is unknown, not for authentication, or has expired" } else { "" };
-            Error::Rejected(format!("{operation}: the server responded with {} {}{hint}", status.code, status.message))
+            let hint = if status.code == 401 {
+                ": the token is unknown, not for authentication, or has expired"
+            } else {
+                ""
+            };
+            Error::Rejected(format!(
+                "{operation}: the server responded with {} {}{hint}",
+                status.code, status.message
+            ))
         }
-        kube::Error::Api(status) if (400..500).contains(&status.code) && !matches!(status.code, 408 | 409 | 429) => {
-            Error::Rejected(format!("{operation}: the server responded with {} {}", status.code, status.message))
+        kube::Error::Api(status)
+            if (400..500).contains(&status.code) && !matches!(status.code, 408 | 409 | 429) =>
+        {
+            Error::Rejected(format!(
+                "{operation}: the server responded with {} {}",
+                status.code, status.message
+            ))
         }
         error => {
             let cause = format_error_chain(&error);
             // The rustls error is boxed by several layers; only the hint depends on its text.
             let hint = if cause.contains("invalid peer certificate") {
-                "; check that --ca-cert-hash or --ca-file names the server's CA, and that its certificate is valid for --server"
+                "; check that --ca-cert-hash or --ca-file names the server's CA, and that its \
+                 certificate is valid for --server"
             } else {
                 ""
             };
@@ -199,10 +241,21 @@ mod tests {
 
     #[test]
     fn parses_server_urls() {
-        for (url, port) in [("https://10.0.0.1:6443", 6443), ("https://example.com/", 443), ("https://[fd00::1]:7", 7)] {
+        for (url, port) in [
+            ("https://10.0.0.1:6443", 6443),
+            ("https://example.com/", 443),
+            ("https://[fd00::1]:7", 7),
+        ] {
             assert_eq!(Server::parse(url).unwrap().port(), port, "{url}");
         }
-        for url in ["", "10.0.0.1:6443", "http://10.0.0.1:6443", "https://a/b", "https://u:p@a", "https://a?b"] {
+        for url in [
+            "",
+            "10.0.0.1:6443",
+            "http://10.0.0.1:6443",
+            "https://a/b",
+            "https://u:p@a",
+            "https://a?b",
+        ] {
             assert!(Server::parse(url).is_err(), "{url}");
         }
     }

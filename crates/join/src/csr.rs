@@ -53,10 +53,14 @@ pub(crate) fn user(node_name: &str) -> String {
 /// Requests a certificate and waits without a deadline, since approval may be manual.
 pub(crate) async fn obtain(client: &Client, spec: &CertificateSpec<'_>) -> Result<Identity, Error> {
     let operation = format!("request a {} certificate", spec.purpose.name());
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| Error::Config(format!("private key: {error}")))?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| Error::Config(format!("private key: {error}")))?;
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
     let request = build_request(spec, &key)?;
-    let created = api.create(&PostParams::default(), &request).await.map_err(|error| connection::classify_error(&operation, error))?;
+    let created = api
+        .create(&PostParams::default(), &request)
+        .await
+        .map_err(|error| connection::classify_error(&operation, error))?;
     let name = created.metadata.name.clone().unwrap_or_default();
     let mut current = created;
     let mut logged = false;
@@ -70,12 +74,16 @@ pub(crate) async fn obtain(client: &Client, spec: &CertificateSpec<'_>) -> Resul
             logged = true;
         }
         let version = current.metadata.resource_version.clone().unwrap_or_default();
-        let parameters = WatchParams::default().fields(&format!("metadata.name={name}")).timeout(limits::REQUEST_WATCH_SECONDS);
+        let parameters = WatchParams::default()
+            .fields(&format!("metadata.name={name}"))
+            .timeout(limits::REQUEST_WATCH_SECONDS);
         let next = async {
             let mut events = std::pin::pin!(api.watch(&parameters, &version).await?);
             while let Some(event) = events.try_next().await? {
                 match event {
-                    WatchEvent::Added(request) | WatchEvent::Modified(request) => return Ok(Some(request)),
+                    WatchEvent::Added(request) | WatchEvent::Modified(request) => {
+                        return Ok(Some(request));
+                    }
                     WatchEvent::Deleted(_) => return Ok(None),
                     WatchEvent::Bookmark(_) => {}
                     WatchEvent::Error(_) => break,
@@ -85,17 +93,25 @@ pub(crate) async fn obtain(client: &Client, spec: &CertificateSpec<'_>) -> Resul
             api.get_opt(&name).await
         };
         // A dead server behind a load balancer never closes the watch.
-        let timeout = Duration::from_secs(limits::REQUEST_WATCH_SECONDS.into()) + limits::RESPONSE_TIMEOUT;
+        let timeout =
+            Duration::from_secs(limits::REQUEST_WATCH_SECONDS.into()) + limits::RESPONSE_TIMEOUT;
         let Ok(next) = tokio::time::timeout(timeout, next).await else { continue };
         current = match next {
             Ok(Some(request)) => request,
-            Ok(None) => return Err(Error::Unreachable(format!("certificate request {name} was deleted before it was signed"))),
+            Ok(None) => {
+                return Err(Error::Unreachable(format!(
+                    "certificate request {name} was deleted before it was signed"
+                )));
+            }
             Err(error) => return Err(connection::classify_error(&operation, error)),
         };
     }
 }
 
-fn build_request(spec: &CertificateSpec<'_>, key: &KeyPair) -> Result<CertificateSigningRequest, Error> {
+fn build_request(
+    spec: &CertificateSpec<'_>,
+    key: &KeyPair,
+) -> Result<CertificateSigningRequest, Error> {
     let invalid = |error: rcgen::Error| Error::Config(format!("certificate request: {error}"));
     let names = match spec.purpose {
         Purpose::Client => Vec::new(),
@@ -123,15 +139,24 @@ fn build_request(spec: &CertificateSpec<'_>, key: &KeyPair) -> Result<Certificat
 }
 
 /// Returns the certificate if it was issued, or an error if the request was denied or failed.
-fn issued_certificate(request: &CertificateSigningRequest, spec: &CertificateSpec<'_>) -> Result<Option<String>, Error> {
+fn issued_certificate(
+    request: &CertificateSigningRequest,
+    spec: &CertificateSpec<'_>,
+) -> Result<Option<String>, Error> {
     let Some(status) = &request.status else { return Ok(None) };
     let name = request.metadata.name.as_deref().unwrap_or_default();
     for kind in ["Denied", "Failed"] {
-        if let Some(condition) = status.conditions.iter().flatten().find(|condition| condition.type_ == kind) {
+        if let Some(condition) =
+            status.conditions.iter().flatten().find(|condition| condition.type_ == kind)
+        {
             let reason = condition.message.as_deref().unwrap_or("no reason was given");
-            return Err(Error::Rejected(format!("{} certificate request {name}: {kind}: {reason}", spec.purpose.name())));
+            return Err(Error::Rejected(format!(
+                "{} certificate request {name}: {kind}: {reason}",
+                spec.purpose.name()
+            )));
         }
     }
-    let bytes = status.certificate.as_ref().map(|certificate| certificate.0.as_slice()).unwrap_or_default();
+    let bytes =
+        status.certificate.as_ref().map(|certificate| certificate.0.as_slice()).unwrap_or_default();
     Ok((!bytes.is_empty()).then(|| String::from_utf8_lossy(bytes).into_owned()))
 }

@@ -43,13 +43,18 @@ impl Identity {
     ///
     /// Fails if either is missing or malformed, or if they do not match.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let chain: Vec<CertificateDer<'static>> =
-            CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| format!("certificate: {error}"))?;
+        let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(text.as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(|error| format!("certificate: {error}"))?;
         let first = chain.first().ok_or("no certificate found")?.clone();
-        let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| format!("private key: {error}"))?;
+        let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
+            .map_err(|error| format!("private key: {error}"))?;
         let key = any_supported_type(&key).map_err(|error| format!("private key: {error}"))?;
-        let (_, parsed) = X509Certificate::from_der(&first).map_err(|error| format!("certificate: {error}"))?;
-        let instant = |seconds| Timestamp::from_second(seconds).map_err(|error| format!("certificate: {error}"));
+        let (_, parsed) =
+            X509Certificate::from_der(&first).map_err(|error| format!("certificate: {error}"))?;
+        let instant = |seconds| {
+            Timestamp::from_second(seconds).map_err(|error| format!("certificate: {error}"))
+        };
         let alternative = parsed.subject_alternative_name().ok().flatten();
         let names = alternative.iter().flat_map(|names| &names.value.general_names);
         let addresses = names.filter_map(|name| match name {
@@ -63,7 +68,13 @@ impl Identity {
         certified.keys_match().map_err(|error| format!("certificate and key: {error}"))?;
         Ok(Identity {
             pem: text.to_owned(),
-            user: parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
+            user: parsed
+                .subject()
+                .iter_common_name()
+                .next()
+                .and_then(|name| name.as_str().ok())
+                .unwrap_or_default()
+                .to_owned(),
             addresses: addresses.collect(),
             not_before: instant(parsed.validity().not_before.timestamp())?,
             not_after: instant(parsed.validity().not_after.timestamp())?,
@@ -118,9 +129,10 @@ impl IdentityResolver {
     /// Kubernetes does not approve serving certificates automatically, and kube-apiserver does not
     /// verify them by default. Kubelets rely on the same.
     pub(crate) fn with_self_signed(self, names: Vec<String>) -> Result<Self, String> {
-        let generated =
-            rcgen::generate_simple_self_signed(names).map_err(|error| format!("generate a self-signed certificate: {error}"))?;
-        let fallback = Identity::parse(&(generated.cert.pem() + &generated.signing_key.serialize_pem()))?;
+        let generated = rcgen::generate_simple_self_signed(names)
+            .map_err(|error| format!("generate a self-signed certificate: {error}"))?;
+        let fallback =
+            Identity::parse(&(generated.cert.pem() + &generated.signing_key.serialize_pem()))?;
         Ok(IdentityResolver { fallback: Some(fallback), ..self })
     }
 

@@ -44,17 +44,16 @@ pub mod trust;
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
+use cert_store::CertStore;
+use connection::Server;
+use csr::Purpose;
+use identity::IdentityResolver;
 use kube::Client;
 use piecework_api::bootstrap_token::Token;
 use piecework_client::{
     backoff::{Backoff, RetryLimits},
     clock::Clock,
 };
-
-use cert_store::CertStore;
-use connection::Server;
-use csr::Purpose;
-use identity::IdentityResolver;
 pub use trust::Trust;
 
 /// An error while joining a cluster or renewing a certificate.
@@ -123,7 +122,8 @@ pub struct Membership {
 /// certificate directory is inaccessible.
 pub async fn join(options: Options, clock: Arc<dyn Clock>) -> Result<Membership, Error> {
     let cert_store = CertStore::open(&options.directory)?;
-    let mut backoff = Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
+    let mut backoff =
+        Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
     loop {
         match try_join(&options, &cert_store, &clock).await {
             Err(Error::Unreachable(reason)) => {
@@ -135,17 +135,24 @@ pub async fn join(options: Options, clock: Arc<dyn Clock>) -> Result<Membership,
     }
 }
 
-async fn try_join(options: &Options, cert_store: &CertStore, clock: &Arc<dyn Clock>) -> Result<Membership, Error> {
+async fn try_join(
+    options: &Options,
+    cert_store: &CertStore,
+    clock: &Arc<dyn Clock>,
+) -> Result<Membership, Error> {
     let stored = cert_store.read_ca()?;
     let ca_pem = match &stored {
         Some(stored) => options.trust.revalidate(stored)?,
         None => trust::discover_ca(&options.server, &options.trust, options.token.as_ref()).await?,
     };
     // Stored only with a node certificate, so that a failed join can be retried with another pin.
-    let store_ca = || if stored.as_ref() == Some(&ca_pem) { Ok(()) } else { cert_store.write_ca(&ca_pem) };
+    let store_ca =
+        || if stored.as_ref() == Some(&ca_pem) { Ok(()) } else { cert_store.write_ca(&ca_pem) };
     let client_identity = Arc::new(IdentityResolver::new(Purpose::Client.name()));
     let existing = cert_store.read_certificate(Purpose::Client)?;
-    let usable = existing.filter(|existing| existing.is_for(&csr::user(&options.node_name)) && !existing.is_expired(clock.now()));
+    let usable = existing.filter(|existing| {
+        existing.is_for(&csr::user(&options.node_name)) && !existing.is_expired(clock.now())
+    });
     match usable {
         Some(existing) => {
             store_ca()?;
@@ -153,10 +160,18 @@ async fn try_join(options: &Options, cert_store: &CertStore, clock: &Arc<dyn Clo
         }
         None => {
             let token = options.token.as_ref().ok_or_else(|| {
-                Error::Config("this node has no valid client certificate: a bootstrap token is needed (--token-file)".into())
+                Error::Config(
+                    "this node has no valid client certificate: a bootstrap token is \
+                     needed (--token-file)"
+                        .into(),
+                )
             })?;
             let client = connection::with_token(&options.server, &ca_pem, token)?;
-            let spec = csr::CertificateSpec { purpose: Purpose::Client, node_name: &options.node_name, address: options.address };
+            let spec = csr::CertificateSpec {
+                purpose: Purpose::Client,
+                node_name: &options.node_name,
+                address: options.address,
+            };
             let issued = csr::obtain(&client, &spec).await?;
             store_ca()?;
             cert_store.write_certificate(Purpose::Client, &issued)?;
@@ -165,7 +180,11 @@ async fn try_join(options: &Options, cert_store: &CertStore, clock: &Arc<dyn Clo
     }
     let client = connection::with_certificate(&options.server, &ca_pem, client_identity.clone())?;
     let names = vec![options.node_name.clone(), options.address.to_string()];
-    let serving = Arc::new(IdentityResolver::new(Purpose::Serving.name()).with_self_signed(names).map_err(Error::Config)?);
+    let serving = Arc::new(
+        IdentityResolver::new(Purpose::Serving.name())
+            .with_self_signed(names)
+            .map_err(Error::Config)?,
+    );
     if let Some(existing) = cert_store.read_certificate(Purpose::Serving)?
         && existing.is_for(&csr::user(&options.node_name))
         && existing.has_address(options.address)

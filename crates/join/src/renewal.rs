@@ -5,13 +5,21 @@ use std::{convert::Infallible, time::Duration};
 
 use piecework_client::backoff::{Backoff, RetryLimits};
 
-use crate::csr::{self, Purpose, CertificateSpec};
-use crate::identity::{IdentityResolver, Identity};
-use crate::{Error, Membership, connection, limits};
+use crate::{
+    Error, Membership, connection,
+    csr::{self, CertificateSpec, Purpose},
+    identity::{Identity, IdentityResolver},
+    limits,
+};
 
 /// Renews one certificate until cancelled.
-pub(crate) async fn run(membership: &Membership, purpose: Purpose, current: &IdentityResolver) -> Infallible {
-    let mut backoff = Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
+pub(crate) async fn run(
+    membership: &Membership,
+    purpose: Purpose,
+    current: &IdentityResolver,
+) -> Infallible {
+    let mut backoff =
+        Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
     // `is_postdated` judges the serving certificate against the client certificate.
     let mut client_identity = membership.client_identity.subscribe();
     loop {
@@ -19,13 +27,20 @@ pub(crate) async fn run(membership: &Membership, purpose: Purpose, current: &Ide
             && !is_postdated(membership, purpose, &identity).await
         {
             let due = identity.renew_at(limits::RENEWAL_PERCENT);
-            let remaining = Duration::try_from(due.duration_since(membership.clock.now())).unwrap_or(Duration::ZERO);
+            let remaining = Duration::try_from(due.duration_since(membership.clock.now()))
+                .unwrap_or(Duration::ZERO);
             if !remaining.is_zero() {
-                let _ = tokio::time::timeout(remaining.min(limits::RENEWAL_CHECK_INTERVAL), client_identity.changed()).await;
+                let _ = tokio::time::timeout(
+                    remaining.min(limits::RENEWAL_CHECK_INTERVAL),
+                    client_identity.changed(),
+                )
+                .await;
                 continue;
             }
         }
-        match obtain(membership, purpose).await.and_then(|issued| membership.cert_store.write_certificate(purpose, &issued).map(|()| issued)) {
+        match obtain(membership, purpose).await.and_then(|issued| {
+            membership.cert_store.write_certificate(purpose, &issued).map(|()| issued)
+        }) {
             Ok(issued) => {
                 backoff.reset();
                 current.set(issued);
@@ -34,7 +49,11 @@ pub(crate) async fn run(membership: &Membership, purpose: Purpose, current: &Ide
                 tokio::time::sleep(limits::RENEWAL_CHECK_INTERVAL).await;
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to obtain a {} certificate; retrying", purpose.name());
+                tracing::warn!(
+                    %error,
+                    "failed to obtain a {} certificate; retrying",
+                    purpose.name()
+                );
                 tokio::time::sleep(backoff.fail()).await;
             }
         }
@@ -50,22 +69,37 @@ async fn is_postdated(membership: &Membership, purpose: Purpose, identity: &Iden
     !identity.has_begun(now)
         && match purpose {
             Purpose::Client => membership.client.apiserver_version().await.is_err(),
-            Purpose::Serving => membership.client_identity.get().is_some_and(|client_identity| client_identity.has_begun(now)),
+            Purpose::Serving => membership
+                .client_identity
+                .get()
+                .is_some_and(|client_identity| client_identity.has_begun(now)),
         }
 }
 
 /// Requests a certificate as the node. Falls back to the bootstrap token if that fails while the
 /// client certificate is outside its validity period.
 async fn obtain(membership: &Membership, purpose: Purpose) -> Result<Identity, Error> {
-    let spec = CertificateSpec { purpose, node_name: &membership.node_name, address: membership.address };
+    let spec =
+        CertificateSpec { purpose, node_name: &membership.node_name, address: membership.address };
     let result = csr::obtain(&membership.client, &spec).await;
     let now = membership.clock.now();
-    let is_valid = membership.client_identity.get().is_some_and(|client_identity| client_identity.has_begun(now) && !client_identity.is_expired(now));
+    let is_valid = membership.client_identity.get().is_some_and(|client_identity| {
+        client_identity.has_begun(now) && !client_identity.is_expired(now)
+    });
     match (result, &membership.token) {
         (result, _) if result.is_ok() || is_valid || purpose != Purpose::Client => result,
-        (_, Some(token)) => csr::obtain(&connection::with_token(&membership.server, &membership.ca_pem, token)?, &spec).await,
+        (_, Some(token)) => {
+            csr::obtain(
+                &connection::with_token(&membership.server, &membership.ca_pem, token)?,
+                &spec,
+            )
+            .await
+        }
         (result, None) => result.map_err(|error| {
-            Error::Config(format!("{error}; the client certificate is expired or not yet valid by this host's clock: restart with a token (--token-file)"))
+            Error::Config(format!(
+                "{error}; the client certificate is expired or not yet valid by \
+                 this host's clock: restart with a token (--token-file)"
+            ))
         }),
     }
 }

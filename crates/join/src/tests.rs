@@ -18,8 +18,7 @@ use k8s_openapi::api::{
 use kube::api::{DeleteParams, ListParams, PostParams};
 use piecework_api::{bootstrap_token, certificates::Request};
 use piecework_apiserver::{ApiServer, Identity, pki::Pki};
-use piecework_client::Api;
-use piecework_client::clock::SystemClock;
+use piecework_client::{Api, clock::SystemClock};
 use piecework_controllers::certificates::{CertificateSigner, SignError};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::json;
@@ -40,8 +39,15 @@ impl std::fmt::Debug for Signer {
 }
 
 impl CertificateSigner for Signer {
-    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError> {
-        self.0.sign_request(request, usages, seconds).map_err(|error| SignError::Rejected(error.into()))
+    fn sign(
+        &self,
+        request: &Request,
+        usages: &[String],
+        seconds: Option<i64>,
+    ) -> Result<String, SignError> {
+        self.0
+            .sign_request(request, usages, seconds)
+            .map_err(|error| SignError::Rejected(error.into()))
     }
 
     fn reserved_names(&self) -> Vec<String> {
@@ -66,13 +72,16 @@ async fn cluster() -> TestCluster {
 async fn cluster_publishing(other_ca: &str) -> TestCluster {
     let directory = tempfile::tempdir().unwrap();
     let pki = Pki::open(&directory.path().join("pki")).unwrap();
-    let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+    let store =
+        EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let api = ApiServer::new(piecework_apiserver::Options {
         store,
         advertise: address.to_string(),
-        kubelet_client: pki.client_config("system:piecework:apiserver", &["system:masters"]).unwrap(),
+        kubelet_client: pki
+            .client_config("system:piecework:apiserver", &["system:masters"])
+            .unwrap(),
         token_key: pki.token_key().unwrap(),
     })
     .await
@@ -85,16 +94,29 @@ async fn cluster_publishing(other_ca: &str) -> TestCluster {
     tasks.spawn(async move { served.serve(listener, tls, stopped).await.unwrap() });
     let admin = Client::new(api.in_process(Identity::new("admin", &["system:masters"])), "default");
     let ca = pki.ca_pem.clone();
-    let options = piecework_controllers::Options { signer: Some(Arc::new(Signer(pki))), ..Default::default() };
+    let options = piecework_controllers::Options {
+        signer: Some(Arc::new(Signer(pki))),
+        ..Default::default()
+    };
     tasks.spawn(piecework_controllers::run(admin.clone(), Arc::new(SystemClock), options));
-    TestCluster { server: Server::parse(&format!("https://{address}")).unwrap(), admin, ca, directory, _tasks: tasks, _stop: stop }
+    TestCluster {
+        server: Server::parse(&format!("https://{address}")).unwrap(),
+        admin,
+        ca,
+        directory,
+        _tasks: tasks,
+        _stop: stop,
+    }
 }
 
 impl TestCluster {
     async fn create_token(&self) {
         let secret = bootstrap_token::build_secret(&Token::parse(TOKEN).unwrap(), None, &[], "");
         let secrets: Api<Secret> = Api::namespaced(self.admin.clone(), "kube-system");
-        secrets.create(&PostParams::default(), &piecework_codec::from_value(&secret).unwrap()).await.unwrap();
+        secrets
+            .create(&PostParams::default(), &piecework_codec::from_value(&secret).unwrap())
+            .await
+            .unwrap();
     }
 
     fn options(&self, token: Option<&str>) -> Options {
@@ -111,8 +133,14 @@ impl TestCluster {
     /// Sets the Node's addresses, as the agent does once it is listening.
     async fn set_node_addresses(&self, node: &str) {
         let nodes: Api<Node> = Api::all(self.admin.clone());
-        let addresses =
-            json!({"status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}, {"type": "Hostname", "address": node}]}});
+        let addresses = json!({
+            "status": {
+                "addresses": [
+                    {"type": "InternalIP", "address": "127.0.0.1"},
+                    {"type": "Hostname", "address": node}
+                ],
+            },
+        });
         let patch = piecework_client::patch::Patch::Merge(addresses);
         piecework_client::patch::patch_status::<Node>(&nodes, node, "test", &patch).await.unwrap();
     }
@@ -124,7 +152,8 @@ impl TestCluster {
 
 async fn username(client: &Client) -> String {
     let reviews: Api<SelfSubjectReview> = Api::all(client.clone());
-    let review = reviews.create(&PostParams::default(), &SelfSubjectReview::default()).await.unwrap();
+    let review =
+        reviews.create(&PostParams::default(), &SelfSubjectReview::default()).await.unwrap();
     review.status.unwrap().user_info.unwrap().username.unwrap()
 }
 
@@ -140,7 +169,10 @@ async fn exchanges_token_for_stored_certificates() {
     assert_eq!(membership.ca_pem, cluster.ca);
     assert_eq!(username(&membership.client).await, "system:node:n1");
     let nodes: Api<Node> = Api::all(membership.client.clone());
-    assert!(nodes.create(&PostParams::default(), &node("n2")).await.is_err(), "a node must not create other Nodes");
+    assert!(
+        nodes.create(&PostParams::default(), &node("n2")).await.is_err(),
+        "a node must not create other Nodes"
+    );
     nodes.create(&PostParams::default(), &node("n1")).await.unwrap();
 
     // The serving certificate is not approved until the Node reports its addresses.
@@ -163,7 +195,10 @@ async fn exchanges_token_for_stored_certificates() {
     let other = Options { node_name: "n2".into(), ..cluster.options(None) };
     assert!(matches!(cluster.join(other).await, Err(Error::Config(_))));
     // A pin for another cluster's CA.
-    let wrong_pin = Options { trust: Trust { hashes: vec!["sha256:00".into()], ..Trust::default() }, ..cluster.options(None) };
+    let wrong_pin = Options {
+        trust: Trust { hashes: vec!["sha256:00".into()], ..Trust::default() },
+        ..cluster.options(None)
+    };
     assert!(matches!(cluster.join(wrong_pin).await, Err(Error::Untrusted(_))));
 }
 
@@ -182,7 +217,8 @@ async fn renews_certificates_before_expiry() {
     let cluster = cluster().await;
     cluster.create_token().await;
     let clock = Arc::new(OffsetClock::default());
-    let joined = tokio::time::timeout(TIMEOUT, join(cluster.options(Some(TOKEN)), clock.clone())).await;
+    let joined =
+        tokio::time::timeout(TIMEOUT, join(cluster.options(Some(TOKEN)), clock.clone())).await;
     let membership = Arc::new(joined.unwrap().unwrap());
     let nodes: Api<Node> = Api::all(membership.client.clone());
     nodes.create(&PostParams::default(), &node("n1")).await.unwrap();
@@ -192,7 +228,10 @@ async fn renews_certificates_before_expiry() {
         tokio::spawn(async move { membership.renew_certificates().await })
     };
     let renewal = spawn_renewal();
-    let first = [membership.client_identity.get().unwrap(), tokio::time::timeout(TIMEOUT, membership.serving.wait_until_issued()).await.unwrap()];
+    let first = [
+        membership.client_identity.get().unwrap(),
+        tokio::time::timeout(TIMEOUT, membership.serving.wait_until_issued()).await.unwrap(),
+    ];
     renewal.abort();
 
     // Advance to 90% of the one-year lifetime.
@@ -222,12 +261,18 @@ async fn falls_back_to_token_outside_validity_period() {
     cluster.create_token().await;
     for days in [400, -2] {
         let clock = Arc::new(OffsetClock::default());
-        let joined = tokio::time::timeout(TIMEOUT, join(cluster.options(Some(TOKEN)), clock.clone())).await;
+        let joined =
+            tokio::time::timeout(TIMEOUT, join(cluster.options(Some(TOKEN)), clock.clone())).await;
         let mut membership = joined.unwrap().unwrap();
         // The server's clock cannot be changed, so simulate a rejected certificate with a refused
         // connection.
         let unreachable = Server::parse("https://127.0.0.1:1").unwrap();
-        membership.client = connection::with_certificate(&unreachable, &cluster.ca, membership.client_identity.clone()).unwrap();
+        membership.client = connection::with_certificate(
+            &unreachable,
+            &cluster.ca,
+            membership.client_identity.clone(),
+        )
+        .unwrap();
         clock.0.store(days * 24 * 3600, Ordering::Relaxed);
         let mut change = membership.client_identity.subscribe();
         tokio::select! {
@@ -244,21 +289,40 @@ async fn rejects_invalid_token() {
     cluster.create_token().await;
     let pin = hash(&cluster.ca);
     // Verify the server first by token signature, then by CA file. The pin matches in both cases.
-    let wrong_token =
-        Options { trust: Trust { hashes: vec![pin.clone()], ..Trust::default() }, ..cluster.options(Some("abcdef.0123456789abcdee")) };
-    assert!(matches!(cluster.join(wrong_token).await, Err(Error::Untrusted(_))), "the signature must not verify");
+    let wrong_token = Options {
+        trust: Trust { hashes: vec![pin.clone()], ..Trust::default() },
+        ..cluster.options(Some("abcdef.0123456789abcdee"))
+    };
+    assert!(
+        matches!(cluster.join(wrong_token).await, Err(Error::Untrusted(_))),
+        "the signature must not verify"
+    );
     let file = Trust { certificate: Some(cluster.ca.clone()), hashes: vec![pin] };
-    let wrong_token = Options { trust: file.clone(), ..cluster.options(Some("abcdef.0123456789abcdee")) };
-    assert!(matches!(cluster.join(wrong_token).await, Err(Error::Rejected(reason)) if reason.contains("401")));
+    let wrong_token =
+        Options { trust: file.clone(), ..cluster.options(Some("abcdef.0123456789abcdee")) };
+    assert!(matches!(
+        cluster.join(wrong_token).await,
+        Err(Error::Rejected(reason)) if reason.contains("401")
+    ));
     let valid = Options { trust: file, ..cluster.options(Some(TOKEN)) };
     assert_eq!(username(&cluster.join(valid).await.unwrap().client).await, "system:node:n1");
 
     // A deleted token is rejected.
     let secrets: Api<Secret> = Api::namespaced(cluster.admin.clone(), "kube-system");
     secrets.delete("bootstrap-token-abcdef", &DeleteParams::default()).await.unwrap();
-    let revoked = Options { node_name: "n3".into(), directory: cluster.directory.path().join("late"), ..cluster.options(Some(TOKEN)) };
-    let revoked = Options { trust: Trust { certificate: Some(cluster.ca.clone()), hashes: Vec::new() }, ..revoked };
-    assert!(matches!(cluster.join(revoked).await, Err(Error::Rejected(reason)) if reason.contains("401")));
+    let revoked = Options {
+        node_name: "n3".into(),
+        directory: cluster.directory.path().join("late"),
+        ..cluster.options(Some(TOKEN))
+    };
+    let revoked = Options {
+        trust: Trust { certificate: Some(cluster.ca.clone()), hashes: Vec::new() },
+        ..revoked
+    };
+    assert!(matches!(
+        cluster.join(revoked).await,
+        Err(Error::Rejected(reason)) if reason.contains("401")
+    ));
 }
 
 fn hash(pem: &str) -> String {
@@ -279,23 +343,37 @@ async fn only_pinned_cas_of_a_bundle_are_trusted() {
     assert_eq!(cluster.join(cluster.options(Some(TOKEN))).await.unwrap().ca_pem, bundle);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     for source in ["cluster-info", "file", "stored"] {
-        for pinned in [vec![other.as_str()], vec![cluster.ca.as_str()], vec![other.as_str(), cluster.ca.as_str()]] {
+        for pinned in [
+            vec![other.as_str()],
+            vec![cluster.ca.as_str()],
+            vec![other.as_str(), cluster.ca.as_str()],
+        ] {
             let directory = tempfile::tempdir().unwrap();
             let store = CertStore::open(directory.path()).unwrap();
             if source == "stored" {
                 store.write_ca(&bundle).unwrap();
             }
-            let trust =
-                Trust { certificate: (source == "file").then(|| bundle.clone()), hashes: pinned.iter().map(|ca| hash(ca)).collect() };
-            let joined = try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock).await.map(|joined| joined.ca_pem);
+            let trust = Trust {
+                certificate: (source == "file").then(|| bundle.clone()),
+                hashes: pinned.iter().map(|ca| hash(ca)).collect(),
+            };
+            let joined =
+                try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock)
+                    .await
+                    .map(|joined| joined.ca_pem);
             if pinned.contains(&cluster.ca.as_str()) {
                 assert_eq!(joined.unwrap(), pinned.concat(), "{source}");
                 assert_eq!(store.read_ca().unwrap(), Some(pinned.concat()), "{source}");
             } else {
                 let error = joined.unwrap_err().to_string();
-                assert!(error.contains("invalid peer certificate") && error.contains("--ca-cert-hash"), "{source}: {error}");
+                assert!(
+                    error.contains("invalid peer certificate") && error.contains("--ca-cert-hash"),
+                    "{source}: {error}"
+                );
                 let trust = Trust { certificate: None, hashes: vec![hash(&cluster.ca)] };
-                let retried = try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock).await;
+                let retried =
+                    try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock)
+                        .await;
                 assert_eq!(retried.unwrap().ca_pem, cluster.ca, "{source}");
             }
         }
@@ -306,7 +384,9 @@ async fn only_pinned_cas_of_a_bundle_are_trusted() {
 fn a_ca_file_replaces_a_stored_bundle_that_it_overlaps() {
     let (old, new) = (generate_ca(), generate_ca());
     let both = format!("{new}{old}");
-    let restart = |file: &str, stored: &str| Trust { certificate: Some(file.into()), hashes: Vec::new() }.revalidate(stored);
+    let restart = |file: &str, stored: &str| {
+        Trust { certificate: Some(file.into()), hashes: Vec::new() }.revalidate(stored)
+    };
     assert_eq!(restart(&both, &old).unwrap(), both);
     assert_eq!(restart(&new, &both).unwrap(), new);
     assert!(matches!(restart(&new, &old), Err(Error::Untrusted(_))));

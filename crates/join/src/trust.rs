@@ -6,9 +6,10 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::ConfigMap;
 use pem::{EncodeConfig, LineEnding, Pem};
-use piecework_api::bootstrap_token::{CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, KUBECONFIG, SIGNATURE_PREFIX, Token};
-use piecework_client::Api;
-use piecework_client::insecure_tls;
+use piecework_api::bootstrap_token::{
+    CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, KUBECONFIG, SIGNATURE_PREFIX, Token,
+};
+use piecework_client::{Api, insecure_tls};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -63,12 +64,17 @@ impl Trust {
     ///
     /// They are re-encoded so that no unchecked text reaches a trust store.
     fn select(&self, bundle: &str, source: &str) -> Result<String, Error> {
-        let is_trusted = |ca: &CaCertificate| self.hashes.is_empty() || self.hashes.iter().any(|pin| pin.eq_ignore_ascii_case(&ca.hash));
-        let (trusted, ignored): (Vec<_>, Vec<_>) = parse_bundle(bundle, source)?.into_iter().partition(is_trusted);
+        let is_trusted = |ca: &CaCertificate| {
+            self.hashes.is_empty()
+                || self.hashes.iter().any(|pin| pin.eq_ignore_ascii_case(&ca.hash))
+        };
+        let (trusted, ignored): (Vec<_>, Vec<_>) =
+            parse_bundle(bundle, source)?.into_iter().partition(is_trusted);
         let ignored = ignored.into_iter().map(|ca| ca.hash).collect::<Vec<_>>().join(", ");
         if trusted.is_empty() {
             return Err(Error::Untrusted(format!(
-                "no CA in {source} matches --ca-cert-hash (found {ignored}); check the hash and --server"
+                "no CA in {source} matches --ca-cert-hash (found {ignored}); \
+                 check the hash and --server"
             )));
         }
         if !ignored.is_empty() {
@@ -83,7 +89,8 @@ impl Trust {
     /// `--ca-file` replaces the stored bundle if the two share a key, which allows CA rotation but
     /// not an accidental move to another cluster.
     pub(crate) fn revalidate(&self, stored: &str) -> Result<String, Error> {
-        const SOURCE: &str = "the data directory's `node-identity` (remove it to join another cluster)";
+        const SOURCE: &str =
+            "the data directory's `node-identity` (remove it to join another cluster)";
         let Some(file) = &self.certificate else { return self.select(stored, SOURCE) };
         let (old, new) = (parse_bundle(stored, SOURCE)?, parse_bundle(file, "--ca-file")?);
         if !old.iter().any(|old| new.iter().any(|new| new.hash == old.hash)) {
@@ -94,15 +101,26 @@ impl Trust {
 }
 
 /// Determines the CA bundle for a first join.
-pub(crate) async fn discover_ca(server: &Server, trust: &Trust, token: Option<&Token>) -> Result<String, Error> {
+pub(crate) async fn discover_ca(
+    server: &Server,
+    trust: &Trust,
+    token: Option<&Token>,
+) -> Result<String, Error> {
     if let Some(pem) = &trust.certificate {
         return trust.select(pem, "--ca-file");
     }
-    let token = token.ok_or_else(|| Error::Config("to join, a bootstrap token is needed (--token-file)".into()))?;
+    let token = token.ok_or_else(|| {
+        Error::Config("to join, a bootstrap token is needed (--token-file)".into())
+    })?;
     // TLS is unverified here. The token signature authenticates the response.
-    let tls = insecure_tls::client_config().map_err(|error| Error::Config(format!("TLS: {error}")))?;
-    let api: Api<ConfigMap> = Api::namespaced(connection::client(server, tls, None), CLUSTER_INFO_NAMESPACE);
-    let info = api.get(CLUSTER_INFO).await.map_err(|error| connection::classify_error("read the cluster-info ConfigMap", error))?;
+    let tls =
+        insecure_tls::client_config().map_err(|error| Error::Config(format!("TLS: {error}")))?;
+    let api: Api<ConfigMap> =
+        Api::namespaced(connection::client(server, tls, None), CLUSTER_INFO_NAMESPACE);
+    let info = api
+        .get(CLUSTER_INFO)
+        .await
+        .map_err(|error| connection::classify_error("read the cluster-info ConfigMap", error))?;
     let pem = extract_verified_ca(&info, token)?;
     trust.select(&pem, CLUSTER_INFO)
 }
@@ -110,21 +128,30 @@ pub(crate) async fn discover_ca(server: &Server, trust: &Trust, token: Option<&T
 /// Verifies the token's signature on `cluster-info` and extracts the CA bundle.
 fn extract_verified_ca(info: &ConfigMap, token: &Token) -> Result<String, Error> {
     let entry = |name: &str| info.data.as_ref().and_then(|data| data.get(name)).map(String::as_str);
-    let kubeconfig = entry(KUBECONFIG).ok_or_else(|| Error::Untrusted(format!("{CLUSTER_INFO} has no {KUBECONFIG}")))?;
+    let kubeconfig = entry(KUBECONFIG)
+        .ok_or_else(|| Error::Untrusted(format!("{CLUSTER_INFO} has no {KUBECONFIG}")))?;
     // A new token may not have a signature yet, so this error is retryable.
     let signature = entry(&format!("{SIGNATURE_PREFIX}{}", token.id)).ok_or_else(|| {
         Error::Unreachable(format!(
-            "cluster-info is not signed by token {}: the token is unknown, expired or lacks usage-bootstrap-signing (in that case, pass --ca-file)",
+            "cluster-info is not signed by token {}: the token is unknown, expired or lacks \
+             usage-bootstrap-signing (in that case, pass --ca-file)",
             token.id
         ))
     })?;
     if !token.verify(kubeconfig, signature) {
         return Err(Error::Untrusted(format!(
-            "cluster-info is not signed with the secret of token {}: the token is wrong or the connection is being intercepted",
+            "cluster-info is not signed with the secret of token {}: the token is wrong or the \
+             connection is being intercepted",
             token.id
         )));
     }
-    let data = kubeconfig.lines().find_map(|line| line.trim().strip_prefix("certificate-authority-data:")).unwrap_or_default().trim();
+    let data = kubeconfig
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("certificate-authority-data:"))
+        .unwrap_or_default()
+        .trim();
     let decoded = STANDARD.decode(data).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded.filter(|pem| !pem.is_empty()).ok_or_else(|| Error::Untrusted(format!("{CLUSTER_INFO} contains no CA certificate")))
+    decoded
+        .filter(|pem| !pem.is_empty())
+        .ok_or_else(|| Error::Untrusted(format!("{CLUSTER_INFO} contains no CA certificate")))
 }

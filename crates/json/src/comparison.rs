@@ -15,7 +15,9 @@ macro_rules! comparable {
 }
 
 comparable! {
-    str, &str, String, Text => |value, text| value.as_str().map(str::as_bytes) == Some(text.as_bytes());
+    str, &str, String, Text => |value, text| value.as_str().map(str::as_bytes) == Some(
+        text.as_bytes()
+    );
     bool => |value, boolean| value.as_bool() == Some(*boolean);
     i32, i64, u16, u32, u64, usize => |value, number| value.as_number() == Some(&(*number).into());
 }

@@ -43,7 +43,9 @@ convertible! {
         serde_json::Value::Number(number) => number.into(),
         serde_json::Value::String(text) => text.into(),
         serde_json::Value::Array(list) => list.into(),
-        serde_json::Value::Object(map) => Value::Object(map.into_iter().map(|(name, value)| (name, value.into())).collect()),
+        serde_json::Value::Object(map) => Value::Object(
+            map.into_iter().map(|(name, value)| (name, value.into())).collect()
+        ),
     };
 }
 

@@ -22,7 +22,10 @@ impl FieldList {
     /// Moves the fields out, leaving default values.
     pub(crate) fn take_from(fields: &mut [Field]) -> Self {
         let length = u8::try_from(fields.len()).expect("large maps use a BTreeMap");
-        FieldList { slots: (length > 0).then(|| fields.iter_mut().map(mem::take).collect()), length }
+        FieldList {
+            slots: (length > 0).then(|| fields.iter_mut().map(mem::take).collect()),
+            length,
+        }
     }
 
     /// Unshares the storage and returns the fields followed by `additional` empty slots.
@@ -35,7 +38,9 @@ impl FieldList {
                 None => self.iter().cloned().chain(blanks).collect(),
             });
         }
-        self.slots.as_mut().map_or(&mut [], |slots| &mut Arc::make_mut(slots)[..length + additional])
+        self.slots
+            .as_mut()
+            .map_or(&mut [], |slots| &mut Arc::make_mut(slots)[..length + additional])
     }
 
     pub(crate) fn make_mut(&mut self) -> &mut [Field] {

@@ -41,7 +41,9 @@ impl Map {
 
     /// Moves `fields` into a map, leaving default values. For duplicate keys, the last value wins.
     pub fn take_from(fields: &mut [(Text, Value)]) -> Self {
-        let is_ascending = |fields: &[Field]| fields.is_sorted_by(|(one, _), (next, _)| one.bytes().lt(next.bytes()));
+        let is_ascending = |fields: &[Field]| {
+            fields.is_sorted_by(|(one, _), (next, _)| one.bytes().lt(next.bytes()))
+        };
         let mut are_distinct = is_ascending(fields);
         if !are_distinct {
             fields.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -91,12 +93,18 @@ impl Map {
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
         match &mut self.0 {
             Fields::List(list) => position(list, name).map(|index| &mut list.make_mut()[index].1),
-            Fields::Tree(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.get_mut(name),
+            Fields::Tree(tree) => {
+                tree.contains_key(name).then(|| Arc::make_mut(tree))?.get_mut(name)
+            }
         }
     }
 
     /// Returns a field for mutation, inserting `value()` if it is missing.
-    pub fn get_or_insert_with(&mut self, name: impl Into<Text>, value: impl FnOnce() -> Value) -> &mut Value {
+    pub fn get_or_insert_with(
+        &mut self,
+        name: impl Into<Text>,
+        value: impl FnOnce() -> Value,
+    ) -> &mut Value {
         let (field, is_new) = self.field(name.into());
         if is_new {
             *field = value();
@@ -123,7 +131,10 @@ impl Map {
                 let existing = position(list, &name);
                 let index = existing.unwrap_or_else(|| {
                     // Search from the end, since keys usually arrive in order.
-                    let index = list.iter().rposition(|(earlier, _)| earlier.bytes().lt(name.bytes())).map_or(0, |before| before + 1);
+                    let index = list
+                        .iter()
+                        .rposition(|(earlier, _)| earlier.bytes().lt(name.bytes()))
+                        .map_or(0, |before| before + 1);
                     list.insert(index, (name, Value::Null));
                     index
                 });
@@ -140,7 +151,9 @@ impl Map {
     pub fn remove(&mut self, name: &str) -> Option<Value> {
         match &mut self.0 {
             Fields::List(list) => position(list, name).map(|index| list.remove(index).1),
-            Fields::Tree(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.remove(name),
+            Fields::Tree(tree) => {
+                tree.contains_key(name).then(|| Arc::make_mut(tree))?.remove(name)
+            }
         }
     }
 
@@ -164,7 +177,9 @@ impl Map {
     /// Unshares the map and iterates mutably over its fields.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Text, &mut Value)> {
         match &mut self.0 {
-            Fields::List(list) => Left(list.make_mut().iter_mut().map(|(name, value)| (&*name, value))),
+            Fields::List(list) => {
+                Left(list.make_mut().iter_mut().map(|(name, value)| (&*name, value)))
+            }
             Fields::Tree(tree) => Right(Arc::make_mut(tree).iter_mut()),
         }
     }
@@ -207,7 +222,9 @@ fn keys_equal(one: &[u8], other: &[u8]) -> bool {
 
 /// An iterator over a map's fields.
 #[derive(Clone)]
-pub struct Iter<'a>(Either<std::slice::Iter<'a, (Text, Value)>, std::collections::btree_map::Iter<'a, Text, Value>>);
+pub struct Iter<'a>(
+    Either<std::slice::Iter<'a, (Text, Value)>, std::collections::btree_map::Iter<'a, Text, Value>>,
+);
 
 impl<'a> Iterator for Iter<'a> {
     type Item = (&'a Text, &'a Value);
@@ -240,11 +257,16 @@ impl<'a> IntoIterator for &'a Map {
 
 impl IntoIterator for Map {
     type Item = (Text, Value);
-    type IntoIter = Either<std::vec::IntoIter<(Text, Value)>, std::collections::btree_map::IntoIter<Text, Value>>;
+    type IntoIter = Either<
+        std::vec::IntoIter<(Text, Value)>,
+        std::collections::btree_map::IntoIter<Text, Value>,
+    >;
 
     fn into_iter(self) -> Self::IntoIter {
         match self.0 {
-            Fields::List(mut list) => Left(Vec::from_iter(list.make_mut().iter_mut().map(mem::take)).into_iter()),
+            Fields::List(mut list) => {
+                Left(Vec::from_iter(list.make_mut().iter_mut().map(mem::take)).into_iter())
+            }
             Fields::Tree(tree) => Right(Arc::unwrap_or_clone(tree).into_iter()),
         }
     }
@@ -261,7 +283,9 @@ impl<N: Into<Text>> Extend<(N, Value)> for Map {
 
 impl<N: Into<Text>> FromIterator<(N, Value)> for Map {
     fn from_iter<I: IntoIterator<Item = (N, Value)>>(fields: I) -> Self {
-        Map::take_from(&mut Vec::from_iter(fields.into_iter().map(|(name, value)| (name.into(), value))))
+        Map::take_from(&mut Vec::from_iter(
+            fields.into_iter().map(|(name, value)| (name.into(), value)),
+        ))
     }
 }
 
@@ -296,7 +320,10 @@ mod tests {
     fn key_comparison_checks_every_byte() {
         for length in 0..40 {
             let name = vec![b'a'; length];
-            assert!(keys_equal(&name, &name) && !keys_equal(&name, &[&name[..], b"a"].concat()), "{length}");
+            assert!(
+                keys_equal(&name, &name) && !keys_equal(&name, &[&name[..], b"a"].concat()),
+                "{length}"
+            );
             for index in 0..length {
                 let mut other = name.clone();
                 other[index] = b'b';

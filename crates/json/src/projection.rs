@@ -49,7 +49,10 @@ impl Projection {
             Projection::Only(listed) => (listed, Projection::Nothing),
             Projection::AllBut(listed) => (listed, Projection::All),
         };
-        listed.iter().find(|(field, _)| *field == name).map_or(default, |(_, projection)| *projection)
+        listed
+            .iter()
+            .find(|(field, _)| *field == name)
+            .map_or(default, |(_, projection)| *projection)
     }
 }
 
@@ -77,7 +80,9 @@ impl<'de> DeserializeSeed<'de> for Projector<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         match self.projection {
-            Projection::All => <&RawValue>::deserialize(deserializer).map(|raw| self.out.push_str(raw.get())),
+            Projection::All => {
+                <&RawValue>::deserialize(deserializer).map(|raw| self.out.push_str(raw.get()))
+            }
             _ => deserializer.deserialize_any(self),
         }
     }
@@ -99,7 +104,13 @@ impl<'de> Visitor<'de> for Projector<'_> {
         formatter.write_str("a JSON value")
     }
 
-    copy_scalars!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str);
+    copy_scalars!(
+        visit_bool: bool,
+        visit_i64: i64,
+        visit_u64: u64,
+        visit_f64: f64,
+        visit_str: &str
+    );
 
     fn visit_unit<E: Error>(self) -> Result<(), E> {
         self.out.push_str("null");
@@ -108,7 +119,10 @@ impl<'de> Visitor<'de> for Projector<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
         self.out.push('[');
-        while elements.next_element_seed(Projector { projection: self.projection, out: self.out })?.is_some() {
+        while elements
+            .next_element_seed(Projector { projection: self.projection, out: self.out })?
+            .is_some()
+        {
             self.out.push(',');
         }
         self.close(']');

@@ -63,7 +63,11 @@ impl Serialize for Map {
 /// As JSON; indented with `{:#}`.
 impl fmt::Display for Value {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = if formatter.alternate() { serde_json::to_string_pretty(self) } else { serde_json::to_string(self) };
+        let text = if formatter.alternate() {
+            serde_json::to_string_pretty(self)
+        } else {
+            serde_json::to_string(self)
+        };
         formatter.write_str(&text.map_err(|_| fmt::Error)?)
     }
 }

@@ -9,7 +9,8 @@ use crate::{Map, Projection, Value, fields_of, from_slice_strict, from_value, js
 /// Generates inline and heap-allocated keys: few enough to collide, but more than the list
 /// representation holds.
 fn name() -> impl Strategy<Value = String> {
-    (0..70_usize).prop_map(|number| format!("{}{}{number}", "a".repeat(number % 2), "é".repeat(number % 16)))
+    (0..70_usize)
+        .prop_map(|number| format!("{}{}{number}", "a".repeat(number % 2), "é".repeat(number % 16)))
 }
 
 fn model() -> impl Strategy<Value = Model> {
@@ -49,7 +50,9 @@ proptest! {
         let (text, mut written) = (model.to_string(), Vec::new());
         from_slice_strict(text.as_bytes()).unwrap().write(&mut written);
         prop_assert_eq!(written, text.as_bytes());
-        let fields = model.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.to_string()));
+        let fields = model.as_object().into_iter().flatten().map(
+            |(name, value)| (name.as_str(), value.to_string())
+        );
         prop_assert!(fields_of(&text).map(|(name, value)| (name, value.to_owned())).eq(fields));
         prop_assert_eq!(Projection::AllBut(&[]).apply(&text), Some(text));
     }
@@ -59,7 +62,9 @@ proptest! {
         let model = serde_json::from_str::<Model>(&text).ok().map(Value::from);
         prop_assert!(from_slice_strict(text.as_bytes()).is_none_or(|value| Some(value) == model));
         let document = format!(r#"{{"field":{text}}}"#);
-        let projected = Projection::AllBut(&[]).apply(&document).and_then(|text| text.parse::<Model>().ok());
+        let projected = Projection::AllBut(&[]).apply(&document).and_then(
+            |text| text.parse::<Model>().ok()
+        );
         prop_assert_eq!(projected, document.parse::<Model>().ok());
     }
 
@@ -73,7 +78,9 @@ proptest! {
     }
 
     #[test]
-    fn mutations_match_serde_json_and_preserve_clones(changes in prop::collection::vec((0..8, name(), 0..3_i32), 0..150)) {
+    fn mutations_match_serde_json_and_preserve_clones(
+        changes in prop::collection::vec((0..8, name(), 0..3_i32), 0..150)
+    ) {
         let (mut map, mut model) = (Map::new(), serde_json::Map::new());
         let mut copies = Vec::new();
         for (change, name, number) in changes {
@@ -84,16 +91,27 @@ proptest! {
                     map.retain(|key, _| *key != name);
                     model.remove(&name);
                 }
-                2 => prop_assert_eq!(map.get_mut(&name).map(Value::take), model.get_mut(&name).map(|value| value.take().into())),
+                2 => prop_assert_eq!(
+                    map.get_mut(&name).map(Value::take),
+                    model.get_mut(&name).map(|value| value.take().into())
+                ),
                 3 => {
                     map.values_mut().take(2).for_each(|value| value["all"] = number.into());
                     model.values_mut().take(2).for_each(|value| value["all"] = number.into());
                 }
                 4 | 5 => {
-                    map.get_or_insert_with(&name, || json!({"new": true}))["a"]["b"] = number.into();
-                    model.entry(&name).or_insert(serde_json::json!({"new": true}))["a"]["b"] = number.into();
+                    map.get_or_insert_with(
+                        &name,
+                        || json!({"new": true})
+                    )["a"]["b"] = number.into();
+                    model.entry(&name).or_insert(
+                        serde_json::json!({"new": true})
+                    )["a"]["b"] = number.into();
                 }
-                _ => prop_assert_eq!(map.insert(&name, json!({})), model.insert(name, serde_json::json!({})).map(Value::from)),
+                _ => prop_assert_eq!(
+                    map.insert(&name, json!({})),
+                    model.insert(name, serde_json::json!({})).map(Value::from)
+                ),
             }
             prop_assert_eq!((map.len(), map == before), (model.len(), model == model_before));
             copies.push((before, model_before));
@@ -109,18 +127,33 @@ fn clone_shares_unchanged_subtrees() {
     let old = json!({"spec": {"a": 1}, "status": {"b": 2}});
     let mut new = old.clone();
     new["status"]["b"] = 3.into();
-    assert_eq!((new["spec"].get_mut("missing").cloned(), new["spec"].as_object_mut().unwrap().remove("missing")), (None, None));
-    let shared = |name: &str| old[name].as_object().unwrap().is_shared_with(new[name].as_object().unwrap());
+    assert_eq!(
+        (
+            new["spec"].get_mut("missing").cloned(),
+            new["spec"].as_object_mut().unwrap().remove("missing")
+        ),
+        (None, None)
+    );
+    let shared =
+        |name: &str| old[name].as_object().unwrap().is_shared_with(new[name].as_object().unwrap());
     assert_eq!((shared("spec"), shared("status")), (true, false));
 }
 
 #[test]
 fn literals_and_pointers() {
     let (name, none) = ("a/~", None::<i32>);
-    let value = json!({name: [null, -1, 1 + 1, {"b": none}, [],], (name.repeat(2)): name.len() > 1, "c": {},});
+    let value = json!({
+        name: [null, -1, 1 + 1, {"b": none}, [],],
+        (name.repeat(2)): name.len() > 1,
+        "c": {},
+    });
     assert_eq!(value.to_string(), r#"{"a/~":[null,-1,2,{"b":null},[]],"a/~a/~":true,"c":{}}"#);
     for pointer in ["", "/a~1~0/1", "/a~1~0/3/b", "/a~1~0/9", "/c/", "c", "/missing/0"] {
-        assert_eq!(value.pointer(pointer).map(Model::from).as_ref(), Model::from(&value).pointer(pointer), "{pointer}");
+        assert_eq!(
+            value.pointer(pointer).map(Model::from).as_ref(),
+            Model::from(&value).pointer(pointer),
+            "{pointer}"
+        );
     }
 }
 
@@ -152,7 +185,10 @@ fn projections() {
     const PROJECTION: Projection = AllBut(&[("a", Nothing), ("b", Only(&[("c", All)]))]);
     let rows = [
         (r#"{"a":{"x":["}\"]"]},"z":{"a":1}}"#, Some(r#"{"z":{"a":1}}"#)),
-        (r#"{"b":[{"c":[1],"d":2},{"d":3},null,[{"d":4}]],"a":1}"#, Some(r#"{"b":[{"c":[1]},{},null,[{}]]}"#)),
+        (
+            r#"{"b":[{"c":[1],"d":2},{"d":3},null,[{"d":4}]],"a":1}"#,
+            Some(r#"{"b":[{"c":[1]},{},null,[{}]]}"#),
+        ),
         (r#"{"b":[],"z":","}"#, Some(r#"{"b":[],"z":","}"#)),
         (r#"{"a":[{"x":1}],"y":{"a":[1]},"z":2}"#, Some(r#"{"y":{"a":[1]},"z":2}"#)),
         (r#"{"a":["],","x","]},\"x"],"z":2}"#, Some(r#"{"z":2}"#)),

@@ -119,7 +119,13 @@ impl Value {
 
 fn tokens(pointer: &str) -> Option<impl Iterator<Item = Text>> {
     let mut parts = pointer.split('/');
-    let unescape = |part: &str| if part.contains('~') { part.replace("~1", "/").replace("~0", "~").into() } else { part.into() };
+    let unescape = |part: &str| {
+        if part.contains('~') {
+            part.replace("~1", "/").replace("~0", "~").into()
+        } else {
+            part.into()
+        }
+    };
     (parts.next() == Some("")).then(|| parts.map(unescape))
 }
 
@@ -205,6 +211,7 @@ impl<S: Step> Index<S> for Value {
 impl<S: Step> IndexMut<S> for Value {
     #[track_caller]
     fn index_mut(&mut self, step: S) -> &mut Value {
-        step.lookup_or_insert(self).expect("cannot index into JSON value: wrong type or index out of bounds")
+        step.lookup_or_insert(self)
+            .expect("cannot index into JSON value: wrong type or index out of bounds")
     }
 }

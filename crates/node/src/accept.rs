@@ -3,9 +3,7 @@
 //! Retries are delayed because the usual cause is file descriptor exhaustion, which takes time to
 //! clear.
 
-use std::future::Future;
-use std::io;
-use std::net::SocketAddr;
+use std::{future::Future, io, net::SocketAddr};
 
 use tokio::net::{TcpListener, TcpStream};
 
@@ -16,7 +14,10 @@ pub async fn next(listener: &TcpListener, description: &str) -> (TcpStream, Sock
     accept_with_retry(description, || listener.accept()).await
 }
 
-async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(description: &str, accept: impl Fn() -> F) -> T {
+async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(
+    description: &str,
+    accept: impl Fn() -> F,
+) -> T {
     loop {
         match accept().await {
             Ok(connection) => return connection,
@@ -41,7 +42,11 @@ mod tests {
         let (start, attempts) = (Instant::now(), Cell::new(0));
         let accept = || {
             attempts.set(attempts.get() + 1);
-            std::future::ready(if attempts.get() < 3 { Err(io::Error::from_raw_os_error(libc::EMFILE)) } else { Ok("taken") })
+            std::future::ready(if attempts.get() < 3 {
+                Err(io::Error::from_raw_os_error(libc::EMFILE))
+            } else {
+                Ok("taken")
+            })
         };
         assert_eq!(accept_with_retry("a connection", accept).await, "taken");
         assert!(start.elapsed() >= 2 * ACCEPT_RETRY);

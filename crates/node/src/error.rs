@@ -7,10 +7,14 @@ use std::{io, net::SocketAddr, path::PathBuf};
 pub enum Error {
     #[error("failed to create {}: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
-    #[error("failed to listen on {listen_address} for API server requests: {source} (set the address with --node-ip and --port)")]
+    #[error(
+        "failed to listen on {listen_address} for API server requests: {source} (set the address \
+         with --node-ip and --port)"
+    )]
     Listen { listen_address: SocketAddr, source: io::Error },
     #[error(
-        "another agent registered as node {0} while this one was unreachable, so the local containers were stopped; give one of the agents a different --node-name"
+        "another agent registered as node {0} while this one was unreachable, so the local \
+         containers were stopped; give one of the agents a different --node-name"
     )]
     Superseded(String),
     #[error("failed to read container state: {0}")]

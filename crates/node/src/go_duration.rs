@@ -8,7 +8,8 @@ pub fn format_millis(millis: i64) -> String {
         _ => {
             let (minutes, rest) = (millis / 60_000, millis % 60_000);
             let fraction = format!(".{:03}", rest % 1000);
-            let seconds = format!("{}{}s", rest / 1000, fraction.trim_end_matches('0').trim_end_matches('.'));
+            let seconds =
+                format!("{}{}s", rest / 1000, fraction.trim_end_matches('0').trim_end_matches('.'));
             match (minutes / 60, minutes % 60) {
                 (0, 0) => seconds,
                 (0, minutes) => format!("{minutes}m{seconds}"),

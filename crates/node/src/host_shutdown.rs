@@ -4,25 +4,23 @@
 //! Pod worker terminates its containers and syncs their exits to the Pod's record.
 //! [`stop_remaining`] covers the Pods that have no worker.
 
-use std::path::Path;
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
-use futures::StreamExt;
-use futures::future::join_all;
-use futures::stream::FuturesUnordered;
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use jiff::{SignedDuration, Timestamp};
 use piecework_runtime::{ContainerState, ContainerStatus, Error, Runtime};
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
-use crate::Images;
-use crate::host::paths::Paths;
-use crate::images::stop_signal;
-use crate::pod::attempt::AttemptState;
-use crate::pod::observed::Observation;
-use crate::pod::record::Record;
-use crate::pod::recovery::recover;
-use crate::records;
+use crate::{
+    Images,
+    host::paths::Paths,
+    images::stop_signal,
+    pod::{attempt::AttemptState, observed::Observation, record::Record, recovery::recover},
+    records,
+};
 
 /// The longest shutdown grace period; keeps the deadline from overflowing.
 const MAX_SHUTDOWN_GRACE: Duration = Duration::from_secs(24 * 3600);
@@ -83,15 +81,23 @@ pub async fn stop_remaining(
         if Record::from_observed(&observed) != record {
             records::save(paths, &sandbox.id, &Record::from_observed(&observed)).await;
         }
-        let running = sandbox.containers.into_values().filter(|container| matches!(container.state, ContainerState::Running { .. }));
-        let mut exits: FuturesUnordered<_> = running.map(|container| stop_container(runtime, images, container, deadline)).collect();
+        let running = sandbox
+            .containers
+            .into_values()
+            .filter(|container| matches!(container.state, ContainerState::Running { .. }));
+        let mut exits: FuturesUnordered<_> =
+            running.map(|container| stop_container(runtime, images, container, deadline)).collect();
         while let Some(exit) = exits.next().await {
             match exit {
                 Ok(exit) => {
                     observed.apply(exit);
                     records::save(paths, &sandbox.id, &Record::from_observed(&observed)).await;
                 }
-                Err(error) => tracing::warn!(uid = sandbox.id, %error, "cannot stop a container for the host shutdown"),
+                Err(error) => tracing::warn!(
+                    uid = sandbox.id,
+                    %error,
+                    "cannot stop a container for the host shutdown"
+                ),
             }
         }
     });

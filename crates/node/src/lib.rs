@@ -69,29 +69,24 @@ mod tests;
 mod volumes;
 mod worker;
 
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::ListParams;
-use piecework_client::Api;
-use piecework_client::clock::Clock;
-use piecework_client::informer::Informer;
-use piecework_runtime::Runtime;
-use tokio::sync::watch;
-
-pub use error::Error;
-pub use options::{Eviction, Housekeeping, Options};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use context::Context;
-use host::info::HostInfo;
-use host::paths::Paths;
+pub use error::Error;
+use host::{info::HostInfo, paths::Paths};
 pub use images::Images;
-use network::prerequisites::Prerequisites;
-use network::state::Network;
-use node_status::heartbeat::Heartbeat;
-use node_status::node::NodeInfo;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::ListParams;
+use network::{prerequisites::Prerequisites, state::Network};
+use node_status::{heartbeat::Heartbeat, node::NodeInfo};
+pub use options::{Eviction, Housekeeping, Options};
+use piecework_client::{Api, clock::Clock, informer::Informer};
+use piecework_runtime::Runtime;
 use registration::Registration;
+use tokio::sync::watch;
 use volumes::tmpfs::Tmpfs;
 
 /// Runs the node agent until `shutdown` becomes `true`. Containers keep running afterwards, unless
@@ -135,34 +130,68 @@ async fn run_agent(
 ) -> Result<(), Error> {
     let paths = Paths::new(options.data_dir.clone());
     for directory in [paths.logs(), paths.all_volumes(), paths.records()] {
-        std::fs::create_dir_all(&directory).map_err(|source| Error::Directory { path: directory, source })?;
+        std::fs::create_dir_all(&directory)
+            .map_err(|source| Error::Directory { path: directory, source })?;
     }
     if let Err(error) = host::disk::set_topdir_flag(&paths.logs()) {
         tracing::debug!(%error, "failed to set the TOPDIR flag on the log directory");
     }
     let address = options.registration.address;
     let listen_address = SocketAddr::new(address, options.registration.port);
-    let (listener, bound) = server::bind(listen_address).map_err(|source| Error::Listen { listen_address, source })?;
+    let (listener, bound) =
+        server::bind(listen_address).map_err(|source| Error::Listen { listen_address, source })?;
     let host_info = HostInfo::read(&options.data_dir);
 
-    let pod_selector = ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
+    let pod_selector =
+        ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
     let (mut informer, cache) = Informer::new(Api::<Pod>::all(client.clone()), pod_selector);
     informer.set_decoder(agent::pod_cache::decode);
     informer.set_transform(agent::pod_cache::reduce);
     let host_ports_changed = network::sync::watch_host_ports(&mut informer);
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));
-    let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
-    let context = Arc::new(Context::new(&options, &host_info, client.clone(), runtime, images, clock, network));
+    let network = Network::new(
+        Arc::clone(&runtime),
+        options.node_name.clone(),
+        options.cluster.clone(),
+        cache.clone(),
+        host_ports_changed,
+    );
+    let context = Arc::new(Context::new(
+        &options,
+        &host_info,
+        client.clone(),
+        runtime,
+        images,
+        clock,
+        network,
+    ));
     let prerequisites = Prerequisites::new(&options, client.clone());
     let retention_budget = Arc::new(logs::RetentionBudget::new(limits::MAX_RETAINED_LOG_FILES));
-    let router = server::router(server::ServerState { context: Arc::clone(&context), pods: cache.clone(), changes, retention_budget });
+    let router = server::router(server::ServerState {
+        context: Arc::clone(&context),
+        pods: cache.clone(),
+        changes,
+        retention_budget,
+    });
 
-    let (housekeeping_enabled, housekeeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
+    let (housekeeping_enabled, housekeeping) =
+        (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
     let image_collector = eviction::image_gc::ImageGc::default();
-    let mut eviction_monitor = eviction::monitor::EvictionMonitor::new(Arc::clone(&context), cache.clone(), housekeeping.eviction.clone(), &image_collector);
+    let mut eviction_monitor = eviction::monitor::EvictionMonitor::new(
+        Arc::clone(&context),
+        cache.clone(),
+        housekeeping.eviction.clone(),
+        &image_collector,
+    );
     let not_ready_reason = watch::Sender::new(None);
-    let heartbeat = build_heartbeat(&context, host_info, options.registration, bound.port(), not_ready_reason.subscribe());
+    let heartbeat = build_heartbeat(
+        &context,
+        host_info,
+        options.registration,
+        bound.port(),
+        not_ready_reason.subscribe(),
+    );
     let node = tokio::select! {
         biased;
         _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
@@ -182,12 +211,24 @@ async fn run_agent(
     // Runs beside the heartbeat and the Pod workers: the prerequisites may take indefinitely.
     let networking = async {
         prerequisites.wait(&not_ready_reason).await;
-        let follow = async { network::sync::run(&context.network, client, join_networks(&context, &node, address).await).await };
-        let check = || async { context.runtime.not_ready_reason().await.or_else(|| context.network.check_synced()) };
+        let follow = async {
+            network::sync::run(
+                &context.network,
+                client,
+                join_networks(&context, &node, address).await,
+            )
+            .await
+        };
+        let check = || async {
+            context.runtime.not_ready_reason().await.or_else(|| context.network.check_synced())
+        };
         tokio::select! {
             biased;
             never = follow => never,
-            never = node_status::readiness::watch(check, not_ready_reason), if housekeeping_enabled => never,
+            never = node_status::readiness::watch(
+                check,
+                not_ready_reason
+            ), if housekeeping_enabled => never,
         }
     };
 
@@ -205,7 +246,10 @@ async fn run_agent(
         superseded = heartbeat.run(&node) => {
             // Its Pods do too, so nothing else would ever stop their local containers.
             if let Err(error) = drain(&*context.runtime).await {
-                tracing::warn!(%error, "failed to remove containers after another agent took over the node");
+                tracing::warn!(
+                    %error,
+                    "failed to remove containers after another agent took over the node"
+                );
             }
             return Err(superseded);
         }
@@ -248,10 +292,16 @@ fn build_heartbeat(
 
 /// Assigns this node's Pod CIDR. Returns the local node for route setup, or `None` if it cannot
 /// have peers.
-async fn join_networks(context: &Context, node: &Node, address: IpAddr) -> Option<network::sync::LocalNode> {
+async fn join_networks(
+    context: &Context,
+    node: &Node,
+    address: IpAddr,
+) -> Option<network::sync::LocalNode> {
     // A node on loopback has no neighbours, so it needs no routes.
     let cluster = context.network.cluster.as_ref().filter(|_| !address.is_loopback())?;
-    if let Err(error) = network::routes::assign_pod_cidr(&context.client, &*context.runtime, cluster, node).await {
+    if let Err(error) =
+        network::routes::assign_pod_cidr(&context.client, &*context.runtime, cluster, node).await
+    {
         tracing::warn!("Pods on this node are unreachable from other nodes: {error}");
     }
     Some(network::sync::LocalNode { name: context.facts.node_name.clone(), address })

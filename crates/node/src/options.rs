@@ -1,12 +1,10 @@
 //! Configuration of the node agent.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use tokio::sync::oneshot;
 
-use crate::registration::Registration;
-use crate::{host_shutdown, limits, network, pressure};
+use crate::{host_shutdown, limits, network, pressure, registration::Registration};
 
 /// Options for [`run`](crate::run).
 pub struct Options {
@@ -51,13 +49,22 @@ pub struct Eviction {
 
 impl Default for Eviction {
     fn default() -> Self {
-        Eviction { thresholds: pressure::threshold::Thresholds::default(), transition: limits::PRESSURE_TRANSITION }
+        Eviction {
+            thresholds: pressure::threshold::Thresholds::default(),
+            transition: limits::PRESSURE_TRANSITION,
+        }
     }
 }
 
 impl Default for Housekeeping {
     fn default() -> Self {
-        let (image_high_percent, image_low_percent) = (limits::IMAGE_HIGH_PERCENT, limits::IMAGE_LOW_PERCENT);
-        Housekeeping { image_high_percent, image_low_percent, files_in_memory: true, eviction: Eviction::default() }
+        let (image_high_percent, image_low_percent) =
+            (limits::IMAGE_HIGH_PERCENT, limits::IMAGE_LOW_PERCENT);
+        Housekeeping {
+            image_high_percent,
+            image_low_percent,
+            files_in_memory: true,
+            eviction: Eviction::default(),
+        }
     }
 }

@@ -3,15 +3,18 @@
 //! Writes are atomic, and failures do not stop the Pod. At worst, a crash then repeats a hook or
 //! signal, or loses an eviction that was not yet reported.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
 
 use piecework_fs::{Durability, write_atomic};
 
-use crate::host::disk;
-use crate::host::paths::Paths;
-use crate::pod::record::Record;
+use crate::{
+    host::{disk, paths::Paths},
+    pod::record::Record,
+};
 
 const SUFFIX: &str = ".json";
 
@@ -28,7 +31,11 @@ pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
         if is_temporary(&name)
             && let Err(error) = remove(&path)
         {
-            tracing::warn!(name, %error, "failed to remove temporary record file; will retry at the next agent start");
+            tracing::warn!(
+                name,
+                %error,
+                "failed to remove temporary record file; will retry at the next agent start"
+            );
         }
         let Some(uid) = name.strip_suffix(SUFFIX).map(str::to_owned) else { continue };
         let read = disk::run_blocking(move || std::fs::read(path)).await;
@@ -97,10 +104,17 @@ mod tests {
     #[tokio::test]
     async fn load_all_removes_temporary_files() {
         let directory = tempfile::tempdir().unwrap();
-        std::fs::write(directory.path().join("kept.json"), serde_json::to_vec(&Record::default()).unwrap()).unwrap();
+        std::fs::write(
+            directory.path().join("kept.json"),
+            serde_json::to_vec(&Record::default()).unwrap(),
+        )
+        .unwrap();
         std::fs::write(directory.path().join("cut-off.draft"), "").unwrap();
         std::fs::write(directory.path().join(".tmpAb12Cd"), "").unwrap();
-        assert_eq!(load_all(directory.path().to_owned()).await.into_keys().collect::<Vec<_>>(), ["kept"]);
+        assert_eq!(
+            load_all(directory.path().to_owned()).await.into_keys().collect::<Vec<_>>(),
+            ["kept"]
+        );
         assert_eq!(disk::list_names(directory.path().to_owned()).await, ["kept.json"]);
     }
 }

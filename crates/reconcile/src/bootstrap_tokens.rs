@@ -2,10 +2,11 @@
 //! (upstream's token cleaner and bootstrap signer). Other Secrets and ConfigMap entries are left
 //! alone.
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use piecework_api::bootstrap_token::{BootstrapToken, KUBECONFIG, SIGNATURE_PREFIX};
-use std::{collections::BTreeMap, sync::Arc};
 
 use crate::ownership::ObjectRef;
 
@@ -27,7 +28,10 @@ pub fn reconcile(secrets: &[Arc<Secret>], info: Option<&ConfigMap>, now: Timesta
     let data = info.and_then(|info| info.data.as_ref());
     let kubeconfig = data.and_then(|data| data.get(KUBECONFIG));
     for secret in secrets.iter().filter(|secret| secret.metadata.deletion_timestamp.is_none()) {
-        let Some(token) = piecework_codec::to_value(&**secret).ok().and_then(|secret| BootstrapToken::from_secret(&secret).ok()) else {
+        let Some(token) = piecework_codec::to_value(&**secret)
+            .ok()
+            .and_then(|secret| BootstrapToken::from_secret(&secret).ok())
+        else {
             continue;
         };
         if token.is_expired(now) {
@@ -36,10 +40,15 @@ pub fn reconcile(secrets: &[Arc<Secret>], info: Option<&ConfigMap>, now: Timesta
         }
         plan.requeue_at = plan.requeue_at.into_iter().chain(token.expires).min();
         if let Some(kubeconfig) = kubeconfig.filter(|_| token.signs) {
-            signatures.insert(format!("{SIGNATURE_PREFIX}{}", token.token.id), token.token.sign(kubeconfig));
+            signatures.insert(
+                format!("{SIGNATURE_PREFIX}{}", token.token.id),
+                token.token.sign(kubeconfig),
+            );
         }
     }
-    for (name, value) in data.into_iter().flatten().filter(|(name, _)| name.starts_with(SIGNATURE_PREFIX)) {
+    for (name, value) in
+        data.into_iter().flatten().filter(|(name, _)| name.starts_with(SIGNATURE_PREFIX))
+    {
         match signatures.get(name) {
             None => drop(plan.entries.insert(name.clone(), None)),
             Some(desired) if desired == value => drop(signatures.remove(name)),
@@ -61,28 +70,54 @@ mod tests {
 
     fn secret(id: &str, expires: Option<&str>) -> Arc<Secret> {
         let token = Token::parse(&format!("{id}.0123456789abcdef")).unwrap();
-        let manifest = bootstrap_token::build_secret(&token, expires.map(|time| time.parse().unwrap()), &[], "");
+        let manifest = bootstrap_token::build_secret(
+            &token,
+            expires.map(|time| time.parse().unwrap()),
+            &[],
+            "",
+        );
         let mut secret: Secret = piecework_codec::from_value(&manifest).unwrap();
         let data = secret.string_data.take().unwrap();
-        secret.data = Some(data.into_iter().map(|(name, value)| (name, ByteString(value.into_bytes()))).collect());
+        secret.data = Some(
+            data.into_iter().map(|(name, value)| (name, ByteString(value.into_bytes()))).collect(),
+        );
         Arc::new(secret)
     }
 
     #[test]
     fn signs_with_valid_tokens_and_deletes_expired() {
         let info = |entries: &[(&str, &str)]| ConfigMap {
-            data: Some(entries.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()),
+            data: Some(
+                entries
+                    .iter()
+                    .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+                    .collect(),
+            ),
             ..ConfigMap::default()
         };
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
-        let secrets =
-            [secret("aaaaaa", None), secret("bbbbbb", Some("2026-01-02T00:00:00Z")), secret("cccccc", Some("2026-01-01T00:00:00Z"))];
+        let secrets = [
+            secret("aaaaaa", None),
+            secret("bbbbbb", Some("2026-01-02T00:00:00Z")),
+            secret("cccccc", Some("2026-01-01T00:00:00Z")),
+        ];
         let before = info(&[(KUBECONFIG, "k"), ("jws-kubeconfig-cccccc", "x"), ("other", "y")]);
         let plan = reconcile(&secrets, Some(&before), now);
-        assert_eq!(plan.delete.iter().map(|secret| secret.name.as_str()).collect::<Vec<_>>(), ["bootstrap-token-cccccc"]);
+        assert_eq!(
+            plan.delete.iter().map(|secret| secret.name.as_str()).collect::<Vec<_>>(),
+            ["bootstrap-token-cccccc"]
+        );
         assert_eq!(plan.requeue_at, Some("2026-01-02T00:00:00Z".parse().unwrap()));
-        let names: Vec<(&str, bool)> = plan.entries.iter().map(|(name, value)| (name.as_str(), value.is_some())).collect();
-        assert_eq!(names, [("jws-kubeconfig-aaaaaa", true), ("jws-kubeconfig-bbbbbb", true), ("jws-kubeconfig-cccccc", false)]);
+        let names: Vec<(&str, bool)> =
+            plan.entries.iter().map(|(name, value)| (name.as_str(), value.is_some())).collect();
+        assert_eq!(
+            names,
+            [
+                ("jws-kubeconfig-aaaaaa", true),
+                ("jws-kubeconfig-bbbbbb", true),
+                ("jws-kubeconfig-cccccc", false)
+            ]
+        );
         // Reconciling again changes nothing.
         let mut after = before.clone();
         for (name, value) in plan.entries {

@@ -1,6 +1,8 @@
 //! Decides which CertificateSigningRequests to auto-approve, sign and delete (upstream's approver,
 //! signer and cleaner). The caller performs the authorization check and the signing.
 
+use std::{net::IpAddr, sync::Arc};
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition},
@@ -8,11 +10,11 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     certificates::{
-        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Names, Request, RequestError, node_client_violation, node_serving_violation,
+        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Names, Request,
+        RequestError, node_client_violation, node_serving_violation,
     },
     cluster_ip,
 };
-use std::{net::IpAddr, sync::Arc};
 
 /// Retention of issued, denied and failed requests.
 pub const DECIDED_RETENTION: SignedDuration = SignedDuration::from_hours(1);
@@ -44,12 +46,19 @@ pub enum SigningDecision {
     },
 }
 
-fn condition<'a>(request: &'a CertificateSigningRequest, kind: &str) -> Option<&'a CertificateSigningRequestCondition> {
+fn condition<'a>(
+    request: &'a CertificateSigningRequest,
+    kind: &str,
+) -> Option<&'a CertificateSigningRequestCondition> {
     request.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
 }
 
 fn is_issued(request: &CertificateSigningRequest) -> bool {
-    request.status.as_ref().and_then(|status| status.certificate.as_ref()).is_some_and(|certificate| !certificate.0.is_empty())
+    request
+        .status
+        .as_ref()
+        .and_then(|status| status.certificate.as_ref())
+        .is_some_and(|certificate| !certificate.0.is_empty())
 }
 
 fn parse_request(request: &CertificateSigningRequest) -> Result<Request, RequestError> {
@@ -58,8 +67,14 @@ fn parse_request(request: &CertificateSigningRequest) -> Result<Request, Request
 
 /// Recognizes node client and serving requests that qualify for auto-approval. `reserved` lists the
 /// API servers' names and addresses, which no node may claim.
-pub fn recognise(request: &CertificateSigningRequest, nodes: &[Arc<Node>], reserved: &[String]) -> Option<Approval> {
-    if is_issued(request) || ["Approved", "Denied", "Failed"].iter().any(|kind| condition(request, kind).is_some()) {
+pub fn recognise(
+    request: &CertificateSigningRequest,
+    nodes: &[Arc<Node>],
+    reserved: &[String],
+) -> Option<Approval> {
+    if is_issued(request)
+        || ["Approved", "Denied", "Failed"].iter().any(|kind| condition(request, kind).is_some())
+    {
         return None;
     }
     let spec = &request.spec;
@@ -72,12 +87,22 @@ pub fn recognise(request: &CertificateSigningRequest, nodes: &[Arc<Node>], reser
                 subresources: &["selfnodeclient", "nodeclient"],
                 message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
             },
-            false => Approval { subresources: &["nodeclient"], message: "Auto approving kubelet client certificate after SubjectAccessReview." },
+            false => Approval {
+                subresources: &["nodeclient"],
+                message: "Auto approving kubelet client certificate after SubjectAccessReview.",
+            },
         }),
-        NODE_SERVING if is_self && node_serving_violation(&names, usages).is_none() && names_belong_to_node(&names, nodes, reserved) => Some(Approval {
-            subresources: &["selfnodeserver"],
-            message: "Auto approving self kubelet serving certificate, whose names are those of its Node, after SubjectAccessReview.",
-        }),
+        NODE_SERVING
+            if is_self
+                && node_serving_violation(&names, usages).is_none()
+                && names_belong_to_node(&names, nodes, reserved) =>
+        {
+            Some(Approval {
+                subresources: &["selfnodeserver"],
+                message: "Auto approving self kubelet serving certificate, whose names are those \
+                     of its Node, after SubjectAccessReview.",
+            })
+        }
         _ => None,
     }
 }
@@ -102,14 +127,23 @@ fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String])
     let Some(name) = names.user.strip_prefix(NODE_USER_PREFIX) else { return false };
     let is_requester = |node: &Arc<Node>| node.metadata.name.as_deref() == Some(name);
     let Some(node) = nodes.iter().find(|node| is_requester(node)) else { return false };
-    let others = nodes.iter().filter(|node| !is_requester(node)).flat_map(|node| addresses(node)).map(|(_, text)| text);
-    let in_use: Vec<IpAddr> = reserved.iter().map(String::as_str).chain(others).filter_map(canonical).collect();
+    let others = nodes
+        .iter()
+        .filter(|node| !is_requester(node))
+        .flat_map(|node| addresses(node))
+        .map(|(_, text)| text);
+    let in_use: Vec<IpAddr> =
+        reserved.iter().map(String::as_str).chain(others).filter_map(canonical).collect();
     let is_name = |requested: &String| {
         let is_service = requested.ends_with(".svc") || requested.ends_with(".svc.cluster.local");
-        requested == name && !is_service && !reserved.iter().any(|text| text.eq_ignore_ascii_case(requested))
+        requested == name
+            && !is_service
+            && !reserved.iter().any(|text| text.eq_ignore_ascii_case(requested))
     };
-    let own: Vec<IpAddr> =
-        addresses(node).filter(|(kind, _)| matches!(*kind, "InternalIP" | "ExternalIP")).filter_map(|(_, text)| canonical(text)).collect();
+    let own: Vec<IpAddr> = addresses(node)
+        .filter(|(kind, _)| matches!(*kind, "InternalIP" | "ExternalIP"))
+        .filter_map(|(_, text)| canonical(text))
+        .collect();
     let is_address = |requested: &IpAddr| {
         let requested = requested.to_canonical();
         let free = if requested.is_loopback() {
@@ -137,7 +171,8 @@ pub fn sign(request: &CertificateSigningRequest) -> SigningDecision {
         return SigningDecision::None;
     }
     let usages = spec.usages.clone().unwrap_or_default();
-    let fail = |message: String| SigningDecision::Fail { reason: "SignerValidationFailure", message };
+    let fail =
+        |message: String| SigningDecision::Fail { reason: "SignerValidationFailure", message };
     let parsed = match parse_request(request) {
         Ok(parsed) => parsed,
         Err(error) => return fail(error.to_string()),
@@ -150,25 +185,36 @@ pub fn sign(request: &CertificateSigningRequest) -> SigningDecision {
     };
     match violation {
         Some(reason) => fail(format!("invalid request for {signer}: {reason}")),
-        None => SigningDecision::Sign { request: parsed, usages, seconds: spec.expiration_seconds.map(i64::from) },
+        None => SigningDecision::Sign {
+            request: parsed,
+            usages,
+            seconds: spec.expiration_seconds.map(i64::from),
+        },
     }
 }
 
 fn check_client_usages(usages: &[String]) -> Option<&'static str> {
     let allowed = ["key encipherment", "digital signature", "client auth"];
-    let valid = usages.iter().all(|usage| allowed.contains(&usage.as_str())) && usages.iter().any(|usage| usage == "client auth");
-    (!valid).then_some("usages must be client auth, and may be digital signature and key encipherment")
+    let valid = usages.iter().all(|usage| allowed.contains(&usage.as_str()))
+        && usages.iter().any(|usage| usage == "client auth");
+    (!valid)
+        .then_some("usages must be client auth, and may be digital signature and key encipherment")
 }
 
 /// Returns when the request should be deleted, or `None` if that cannot be determined.
 pub fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let since = |condition: &CertificateSigningRequestCondition| {
-        condition.last_update_time.as_ref().or(condition.last_transition_time.as_ref()).map(|time| time.0)
+        condition
+            .last_update_time
+            .as_ref()
+            .or(condition.last_transition_time.as_ref())
+            .map(|time| time.0)
     };
-    let decided = ["Denied", "Failed"].iter().find_map(|kind| condition(request, kind)).or_else(|| {
-        // Approved and signed.
-        condition(request, "Approved").filter(|_| is_issued(request))
-    });
+    let decided =
+        ["Denied", "Failed"].iter().find_map(|kind| condition(request, kind)).or_else(|| {
+            // Approved and signed.
+            condition(request, "Approved").filter(|_| is_issued(request))
+        });
     let created = request.metadata.creation_timestamp.as_ref().map(|time| time.0)?;
     match decided {
         Some(decided) => since(decided).unwrap_or(created).checked_add(DECIDED_RETENTION).ok(),
@@ -189,7 +235,12 @@ mod tests {
     fn request(more: Value) -> CertificateSigningRequest {
         let mut object = json!({
             "metadata": {"name": "r", "creationTimestamp": "2026-01-01T00:00:00Z"},
-            "spec": {"request": "", "signerName": NODE_SERVING, "username": "system:node:n1", "usages": ["digital signature", "server auth"]},
+            "spec": {
+                "request": "",
+                "signerName": NODE_SERVING,
+                "username": "system:node:n1",
+                "usages": ["digital signature", "server auth"],
+            },
         });
         for (field, value) in more["spec"].as_object().into_iter().flatten() {
             object["spec"][field] = value.clone();
@@ -201,8 +252,16 @@ mod tests {
     }
 
     fn node(name: &str, addresses: &[&str]) -> Arc<Node> {
-        let addresses: Vec<Value> = addresses.iter().map(|address| json!({"type": "InternalIP", "address": address})).collect();
-        Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name}, "status": {"addresses": addresses}})).unwrap())
+        let addresses: Vec<Value> = addresses
+            .iter()
+            .map(|address| json!({"type": "InternalIP", "address": address}))
+            .collect();
+        Arc::new(
+            piecework_codec::from_value(
+                json!({"metadata": {"name": name}, "status": {"addresses": addresses}}),
+            )
+            .unwrap(),
+        )
     }
 
     /// Builds the names of a request for one DNS name or IP address.
@@ -228,54 +287,115 @@ mod tests {
             (vec![own()], "N1", json!({}), false),
             (vec![own()], "10.0.0.7", json!({}), false),
             (vec![own()], "", json!({"spec": {"username": "system:node:n2"}}), false),
-            (vec![own()], "", json!({"status": {"conditions": [{"type": "Denied", "status": "True"}]}}), false),
+            (
+                vec![own()],
+                "",
+                json!({"status": {"conditions": [{"type": "Denied", "status": "True"}]}}),
+                false,
+            ),
         ];
         for (nodes, reserved, more, approved) in rows {
             let reserved = vec![reserved.to_owned()];
-            assert_eq!(recognise(&request(more.clone()), &nodes, &reserved).is_some(), approved, "{nodes:?} {reserved:?} {more}");
+            assert_eq!(
+                recognise(&request(more.clone()), &nodes, &reserved).is_some(),
+                approved,
+                "{nodes:?} {reserved:?} {more}"
+            );
         }
         // A node cannot claim other identities by listing them in its own status.
-        let claimed =
-            ["10.0.0.7", "::ffff:10.0.0.9", "*.svc", "*.default.svc", "kubernetes.default.svc.", "Kubernetes", "web.default.svc", "x"];
-        let more = ["::ffff:10.96.0.1", "10.96.0.1", "10.96.3.4", "10.0.0.1", "10.0.0.8", "0.0.0.0", "127.0.0.1"];
-        let nodes = [node("n1", &[&claimed[..], &more[..]].concat()), node("n2", &["::ffff:10.0.0.8", "127.0.0.1"])];
-        let server = ["kubernetes", "kubernetes.default.svc", "::ffff:10.0.0.1", "10.96.0.1", "localhost"].map(str::to_owned);
+        let claimed = [
+            "10.0.0.7",
+            "::ffff:10.0.0.9",
+            "*.svc",
+            "*.default.svc",
+            "kubernetes.default.svc.",
+            "Kubernetes",
+            "web.default.svc",
+            "x",
+        ];
+        let more = [
+            "::ffff:10.96.0.1",
+            "10.96.0.1",
+            "10.96.3.4",
+            "10.0.0.1",
+            "10.0.0.8",
+            "0.0.0.0",
+            "127.0.0.1",
+        ];
+        let nodes = [
+            node("n1", &[&claimed[..], &more[..]].concat()),
+            node("n2", &["::ffff:10.0.0.8", "127.0.0.1"]),
+        ];
+        let server =
+            ["kubernetes", "kubernetes.default.svc", "::ffff:10.0.0.1", "10.96.0.1", "localhost"]
+                .map(str::to_owned);
         for requested in ["n1", "10.0.0.7", "::ffff:10.0.0.7", "10.0.0.9", "127.0.0.1"] {
             assert!(names_belong_to_node(&names("n1", requested), &nodes, &server), "{requested}");
         }
-        for requested in claimed[2..].iter().chain(&more[..6]).chain(&["N1", "n1.", "n2", "10.0.0.99"]) {
+        for requested in
+            claimed[2..].iter().chain(&more[..6]).chain(&["N1", "n1.", "n2", "10.0.0.99"])
+        {
             assert!(!names_belong_to_node(&names("n1", requested), &nodes, &server), "{requested}");
         }
-        assert!(!names_belong_to_node(&names("n1", "127.0.0.1"), &nodes, &["127.0.0.1".into()]), "loopback is reserved for the API server");
-        assert!(!names_belong_to_node(&names("web.default.svc", "web.default.svc"), &[node("web.default.svc", &[])], &[]), "a Service's name");
+        assert!(
+            !names_belong_to_node(&names("n1", "127.0.0.1"), &nodes, &["127.0.0.1".into()]),
+            "loopback is reserved for the API server"
+        );
+        assert!(
+            !names_belong_to_node(
+                &names("web.default.svc", "web.default.svc"),
+                &[node("web.default.svc", &[])],
+                &[]
+            ),
+            "a Service's name"
+        );
     }
 
     #[test]
     fn signs_only_approved_valid_requests() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
-        let with = |signer: &str, status: &Value| request(json!({"spec": {"signerName": signer}, "status": status}));
+        let with = |signer: &str, status: &Value| {
+            request(json!({"spec": {"signerName": signer}, "status": status}))
+        };
         assert_eq!(sign(&with(NODE_SERVING, &Value::Null)), SigningDecision::None);
         assert!(matches!(sign(&with(NODE_SERVING, &approved)), SigningDecision::Sign { .. }));
         assert!(matches!(sign(&with(LEGACY, &approved)), SigningDecision::Sign { .. }));
         assert!(matches!(sign(&with(NODE_CLIENT, &approved)), SigningDecision::Fail { .. }));
         assert!(matches!(sign(&with(API_CLIENT, &approved)), SigningDecision::Fail { .. }));
         assert_eq!(sign(&with("example.com/other", &approved)), SigningDecision::None);
-        let issued = json!({"conditions": [{"type": "Approved", "status": "True"}], "certificate": "eA=="});
+        let issued =
+            json!({"conditions": [{"type": "Approved", "status": "True"}], "certificate": "eA=="});
         assert_eq!(sign(&with(NODE_SERVING, &issued)), SigningDecision::None);
     }
 
     #[test]
     fn expiry_depends_on_request_state() {
-        let condition = |kind: &str| json!({"type": kind, "status": "True", "lastUpdateTime": "2026-01-01T02:00:00Z"});
+        let condition = |kind: &str| {
+            json!({
+                "type": kind,
+                "status": "True",
+                "lastUpdateTime": "2026-01-01T02:00:00Z",
+            })
+        };
         let rows = [
             (Value::Null, "2026-01-02T00:00:00Z"),
             (json!({"conditions": [condition("Approved")]}), "2026-01-02T00:00:00Z"),
-            (json!({"conditions": [condition("Approved")], "certificate": "eA=="}), "2026-01-01T03:00:00Z"),
+            (
+                json!({"conditions": [condition("Approved")], "certificate": "eA=="}),
+                "2026-01-01T03:00:00Z",
+            ),
             (json!({"conditions": [condition("Denied")]}), "2026-01-01T03:00:00Z"),
-            (json!({"conditions": [condition("Approved"), condition("Failed")]}), "2026-01-01T03:00:00Z"),
+            (
+                json!({"conditions": [condition("Approved"), condition("Failed")]}),
+                "2026-01-01T03:00:00Z",
+            ),
         ];
         for (status, expected) in rows {
-            assert_eq!(expiry(&request(json!({"status": status}))), Some(expected.parse().unwrap()), "{status}");
+            assert_eq!(
+                expiry(&request(json!({"status": status}))),
+                Some(expected.parse().unwrap()),
+                "{status}"
+            );
         }
     }
 }

@@ -3,7 +3,8 @@
 //! Evictions are handled by the API server, which decrements `disruptionsAllowed` and adds the Pod
 //! to `disruptedPods` in one transaction.
 
-use crate::ownership;
+use std::sync::Arc;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::{
@@ -16,7 +17,8 @@ use k8s_openapi::{
     },
 };
 use piecework_api::pod::is_ready;
-use std::sync::Arc;
+
+use crate::ownership;
 
 /// How long to wait for an evicted Pod's deletion before counting it as healthy again.
 pub const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
@@ -42,7 +44,11 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
     let generation = budget.metadata.generation;
     let (disrupted, requeue_at) = pending_disruptions(&old, pods, now);
     let counted = counts(budget, pods);
-    let mut status = PodDisruptionBudgetStatus { disrupted_pods: disrupted, observed_generation: generation, ..old.clone() };
+    let mut status = PodDisruptionBudgetStatus {
+        disrupted_pods: disrupted,
+        observed_generation: generation,
+        ..old.clone()
+    };
     let (reason, error) = match counted {
         Err(error) => {
             status.disruptions_allowed = Some(0);
@@ -59,15 +65,23 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
         }
     };
     set_condition(&mut status, reason, error.as_deref().unwrap_or_default(), generation, now);
-    let unmanaged = budget.spec.as_ref().filter(|spec| error.is_none() && !pods.is_empty() && needs_scale(spec)).map(|spec| {
+    let unmanaged = budget.spec.as_ref().filter(
+        |spec| error.is_none() && !pods.is_empty() && needs_scale(spec)
+    ).map(|spec| {
         format!(
-            "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the status of the PDB cannot be calculated \
-             correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an \
-             integer value.",
+            "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. \
+             As a result, the status of the PDB cannot be calculated correctly, which may result \
+             in undefined behavior. To account for these pods please set \".spec.minAvailable\" \
+             field of the PDB to an integer value.",
             format_selector(spec.selector.as_ref())
         )
     });
-    Plan { status: (budget.status.as_ref() != Some(&status)).then_some(status), requeue_at, error, unmanaged }
+    Plan {
+        status: (budget.status.as_ref() != Some(&status)).then_some(status),
+        requeue_at,
+        error,
+        unmanaged,
+    }
 }
 
 fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
@@ -77,13 +91,23 @@ fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
 /// Formats a selector as upstream's Events do.
 fn format_selector(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return "nil".to_owned() };
-    let labels: String = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},")).collect();
+    let labels: String = selector
+        .match_labels
+        .iter()
+        .flatten()
+        .map(|(key, value)| format!("{key}: {value},"))
+        .collect();
     let terms = selector.match_expressions.iter().flatten().map(|term| {
         let values = term.values.as_deref().unwrap_or_default().join(" ");
-        format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", term.key, term.operator)
+        format!(
+            "LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},",
+            term.key, term.operator
+        )
     });
     let terms: String = terms.collect();
-    format!("&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{terms}}},}}")
+    format!(
+        "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{terms}}},}}"
+    )
 }
 
 /// Returns `(expectedPods, desiredHealthy)`.
@@ -109,8 +133,12 @@ fn expected_scale(pods: &[Arc<Pod>]) -> Result<i32, String> {
     match pods.iter().find_map(|pod| ownership::controller(&pod.metadata)) {
         None => Ok(0),
         Some(owner) => Err(match piecework_api::kinds::by_kind(&owner.api_version, &owner.kind) {
-            Some(kind) => format!("{} does not implement the scale subresource", kind.qualified_resource()),
-            None => format!("no matches for kind {:?} in version {:?}", owner.kind, owner.api_version),
+            Some(kind) => {
+                format!("{} does not implement the scale subresource", kind.qualified_resource())
+            }
+            None => {
+                format!("no matches for kind {:?} in version {:?}", owner.kind, owner.api_version)
+            }
         }),
     }
 }
@@ -120,10 +148,15 @@ fn resolve_int_or_percent(value: &IntOrString, total: i32) -> Result<i32, String
     match value {
         IntOrString::Int(number) => Ok(*number),
         IntOrString::String(text) => {
-            let percent: i64 =
-                text.strip_suffix('%').and_then(|digits| digits.parse().ok()).ok_or_else(|| format!("invalid percentage {text:?}"))?;
-            Ok(i32::try_from((percent * i64::from(total)).div_euclid(100) + i64::from((percent * i64::from(total)).rem_euclid(100) != 0))
-                .unwrap_or(i32::MAX))
+            let percent: i64 = text
+                .strip_suffix('%')
+                .and_then(|digits| digits.parse().ok())
+                .ok_or_else(|| format!("invalid percentage {text:?}"))?;
+            Ok(i32::try_from(
+                (percent * i64::from(total)).div_euclid(100)
+                    + i64::from((percent * i64::from(total)).rem_euclid(100) != 0),
+            )
+            .unwrap_or(i32::MAX))
         }
     }
 }
@@ -133,8 +166,9 @@ fn count(number: usize) -> i32 {
 }
 
 fn is_healthy(pod: &Pod, status: &PodDisruptionBudgetStatus) -> bool {
-    let disrupted =
-        pod.metadata.name.as_ref().is_some_and(|name| status.disrupted_pods.as_ref().is_some_and(|pods| pods.contains_key(name)));
+    let disrupted = pod.metadata.name.as_ref().is_some_and(|name| {
+        status.disrupted_pods.as_ref().is_some_and(|pods| pods.contains_key(name))
+    });
     !disrupted && pod.metadata.deletion_timestamp.is_none() && is_ready(pod)
 }
 
@@ -142,9 +176,17 @@ type Disrupted = Option<std::collections::BTreeMap<String, Time>>;
 
 /// Returns the unexpired `disruptedPods` entries whose Pod still awaits deletion, and the next
 /// expiry.
-fn pending_disruptions(old: &PodDisruptionBudgetStatus, pods: &[Arc<Pod>], now: Timestamp) -> (Disrupted, Option<Timestamp>) {
+fn pending_disruptions(
+    old: &PodDisruptionBudgetStatus,
+    pods: &[Arc<Pod>],
+    now: Timestamp,
+) -> (Disrupted, Option<Timestamp>) {
     let expiry = |time: &Time| time.0.saturating_add(DELETION_TIMEOUT).unwrap_or(Timestamp::MAX);
-    let awaits_deletion = |name: &str| pods.iter().any(|pod| pod.metadata.name.as_deref() == Some(name) && pod.metadata.deletion_timestamp.is_none());
+    let awaits_deletion = |name: &str| {
+        pods.iter().any(|pod| {
+            pod.metadata.name.as_deref() == Some(name) && pod.metadata.deletion_timestamp.is_none()
+        })
+    };
     let kept: std::collections::BTreeMap<String, Time> = old
         .disrupted_pods
         .iter()
@@ -156,11 +198,21 @@ fn pending_disruptions(old: &PodDisruptionBudgetStatus, pods: &[Arc<Pod>], now: 
     ((!kept.is_empty()).then_some(kept), next)
 }
 
-fn set_condition(status: &mut PodDisruptionBudgetStatus, reason: &str, message: &str, generation: Option<i64>, now: Timestamp) {
+fn set_condition(
+    status: &mut PodDisruptionBudgetStatus,
+    reason: &str,
+    message: &str,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
     let value = if status.disruptions_allowed > Some(0) { "True" } else { "False" };
     let conditions = status.conditions.get_or_insert_default();
-    let old = conditions.iter().position(|condition| condition.type_ == DISRUPTION_ALLOWED).map(|index| conditions.remove(index));
-    let since = old.filter(|old| old.status == value).map_or(Time(now), |old| old.last_transition_time);
+    let old = conditions
+        .iter()
+        .position(|condition| condition.type_ == DISRUPTION_ALLOWED)
+        .map(|index| conditions.remove(index));
+    let since =
+        old.filter(|old| old.status == value).map_or(Time(now), |old| old.last_transition_time);
     conditions.push(Condition {
         type_: DISRUPTION_ALLOWED.into(),
         status: value.into(),
@@ -174,14 +226,28 @@ fn set_condition(status: &mut PodDisruptionBudgetStatus, reason: &str, message: 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use serde_json::{Value, json};
 
+    use super::*;
+
     fn pod(name: &str, ready: bool, owner: bool, deleting: bool) -> Arc<Pod> {
-        let owners =
-            if owner { json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "u", "controller": true}]) } else { json!([]) };
-        let mut pod = json!({"metadata": {"name": name, "ownerReferences": owners},
-            "status": {"conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}]}});
+        let owners = if owner {
+            json!([{
+                "apiVersion": "batch/v1",
+                "kind": "Job",
+                "name": "j",
+                "uid": "u",
+                "controller": true,
+            }])
+        } else {
+            json!([])
+        };
+        let mut pod = json!({
+            "metadata": {"name": name, "ownerReferences": owners},
+            "status": {
+                "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}],
+            },
+        });
         if deleting {
             pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         }
@@ -189,7 +255,10 @@ mod tests {
     }
 
     fn budget(spec: Value, status: Value) -> PodDisruptionBudget {
-        piecework_codec::from_value(json!({"metadata": {"name": "b", "generation": 3}, "spec": spec, "status": status})).unwrap()
+        piecework_codec::from_value(
+            json!({"metadata": {"name": "b", "generation": 3}, "spec": spec, "status": status}),
+        )
+        .unwrap()
     }
 
     fn at(second: i64) -> Timestamp {
@@ -198,7 +267,13 @@ mod tests {
 
     #[test]
     fn computes_status() {
-        let three = || vec![pod("a", true, true, false), pod("b", true, true, false), pod("c", false, true, false)];
+        let three = || {
+            vec![
+                pod("a", true, true, false),
+                pod("b", true, true, false),
+                pod("c", false, true, false),
+            ]
+        };
         let unowned = || vec![pod("a", true, false, false)];
         // spec, Pods, (expected, desired, healthy, allowed), reason
         type Row = (Value, Vec<Arc<Pod>>, [i32; 4], &'static str);
@@ -207,7 +282,12 @@ mod tests {
             (json!({"minAvailable": 1}), three(), [3, 1, 2, 1], "SufficientPods"),
             (json!({"minAvailable": 2}), three(), [3, 2, 2, 0], "InsufficientPods"),
             (json!({"minAvailable": 0}), three(), [3, 0, 2, 2], "SufficientPods"),
-            (json!({"minAvailable": 1}), vec![pod("a", true, true, true), pod("b", true, true, false)], [2, 1, 1, 0], "InsufficientPods"),
+            (
+                json!({"minAvailable": 1}),
+                vec![pod("a", true, true, true), pod("b", true, true, false)],
+                [2, 1, 1, 0],
+                "InsufficientPods",
+            ),
             (json!({"minAvailable": 1}), vec![], [0, 1, 0, 0], "InsufficientPods"),
             (json!({"maxUnavailable": 1}), three(), [0, 0, 0, 0], "SyncFailed"),
             (json!({"minAvailable": "50%"}), three(), [0, 0, 0, 0], "SyncFailed"),
@@ -216,14 +296,26 @@ mod tests {
         for (spec, pods, expected, reason) in rows {
             let plan = reconcile(&budget(spec.clone(), Value::Null), &pods, at(100));
             let status = plan.status.unwrap();
-            let actual = [status.expected_pods, status.desired_healthy, status.current_healthy, status.disruptions_allowed];
+            let actual = [
+                status.expected_pods,
+                status.desired_healthy,
+                status.current_healthy,
+                status.disruptions_allowed,
+            ];
             assert_eq!(
-                (actual.map(Option::unwrap_or_default), status.conditions.as_ref().unwrap()[0].reason.as_str()),
+                (
+                    actual.map(Option::unwrap_or_default),
+                    status.conditions.as_ref().unwrap()[0].reason.as_str()
+                ),
                 (expected, reason),
                 "{spec}"
             );
             assert_eq!(status.observed_generation, Some(3));
-            assert_eq!(plan.error.as_deref(), (reason == "SyncFailed").then_some("jobs.batch does not implement the scale subresource"));
+            assert_eq!(
+                plan.error.as_deref(),
+                (reason == "SyncFailed")
+                    .then_some("jobs.batch does not implement the scale subresource")
+            );
             // An up-to-date status is not rewritten.
             let mut settled = budget(spec, Value::Null);
             settled.status = Some(status);
@@ -233,34 +325,67 @@ mod tests {
 
     #[test]
     fn warns_about_unmanaged_pods() {
-        let selector = json!({"matchLabels": {"app": "x"}, "matchExpressions": [{"key": "tier", "operator": "In", "values": ["a", "b"]}]});
-        let warning_for = |spec: Value, controlled| reconcile(&budget(spec, Value::Null), &[pod("a", true, controlled, false)], at(0)).unmanaged;
-        let warning = warning_for(json!({"maxUnavailable": 1, "selector": selector}), false).unwrap();
-        let expected = "Pods selected by this PodDisruptionBudget (selector: &LabelSelector{MatchLabels:map[string]string{app: x,},\
-                        MatchExpressions:[]LabelSelectorRequirement{LabelSelectorRequirement{Key:tier,Operator:In,Values:[a b],},},}) were found";
+        let selector = json!({
+            "matchLabels": {"app": "x"},
+            "matchExpressions": [{"key": "tier", "operator": "In", "values": ["a", "b"]}],
+        });
+        let warning_for = |spec: Value, controlled| {
+            reconcile(&budget(spec, Value::Null), &[pod("a", true, controlled, false)], at(0))
+                .unmanaged
+        };
+        let warning =
+            warning_for(json!({"maxUnavailable": 1, "selector": selector}), false).unwrap();
+        let expected = "Pods selected by this PodDisruptionBudget (selector: \
+             &LabelSelector{MatchLabels:map[string]string{app: \
+             x,},MatchExpressions:[]LabelSelectorRequirement{LabelSelectorRequirement{Key:tier,Operator:In,Values:[a b],},},}) were found";
         assert!(warning.starts_with(expected), "{warning}");
-        assert!(warning.ends_with("please set \".spec.minAvailable\" field of the PDB to an integer value."), "{warning}");
-        assert_eq!((warning_for(json!({"minAvailable": 1}), false), warning_for(json!({"maxUnavailable": 1}), true)), (None, None));
+        assert!(
+            warning.ends_with(
+                "please set \".spec.minAvailable\" field of the PDB to an integer value."
+            ),
+            "{warning}"
+        );
+        assert_eq!(
+            (
+                warning_for(json!({"minAvailable": 1}), false),
+                warning_for(json!({"maxUnavailable": 1}), true)
+            ),
+            (None, None)
+        );
     }
 
     #[test]
     fn eviction_counts_until_observed_or_expired() {
-        let status = json!({"currentHealthy": 2, "desiredHealthy": 1, "disruptionsAllowed": 0, "expectedPods": 2,
-            "disruptedPods": {"a": "1970-01-01T00:01:40Z", "gone": "1970-01-01T00:01:40Z"}});
+        let status = json!({
+            "currentHealthy": 2,
+            "desiredHealthy": 1,
+            "disruptionsAllowed": 0,
+            "expectedPods": 2,
+            "disruptedPods": {"a": "1970-01-01T00:01:40Z", "gone": "1970-01-01T00:01:40Z"},
+        });
         let pods = [pod("a", true, true, false), pod("b", true, true, false)];
         let plan = reconcile(&budget(json!({"minAvailable": 1}), status.clone()), &pods, at(150));
         let new = plan.status.unwrap();
         assert_eq!((new.current_healthy, new.disruptions_allowed), (Some(1), Some(0)));
         assert_eq!(new.disrupted_pods.unwrap().keys().collect::<Vec<_>>(), ["a"]);
         assert_eq!(plan.requeue_at, Some(at(220)));
-        let late = reconcile(&budget(json!({"minAvailable": 1}), status), &pods, at(220)).status.unwrap();
-        assert_eq!((late.current_healthy, late.disruptions_allowed, late.disrupted_pods), (Some(2), Some(1), None));
+        let late =
+            reconcile(&budget(json!({"minAvailable": 1}), status), &pods, at(220)).status.unwrap();
+        assert_eq!(
+            (late.current_healthy, late.disruptions_allowed, late.disrupted_pods),
+            (Some(2), Some(1), None)
+        );
     }
 
     #[test]
     fn percentages_are_rounded_up() {
-        for (text, total, expected) in [("50%", 3, 2), ("0%", 3, 0), ("100%", 7, 7), ("34%", 3, 2)] {
-            assert_eq!(resolve_int_or_percent(&IntOrString::String(text.into()), total), Ok(expected), "{text} of {total}");
+        for (text, total, expected) in [("50%", 3, 2), ("0%", 3, 0), ("100%", 7, 7), ("34%", 3, 2)]
+        {
+            assert_eq!(
+                resolve_int_or_percent(&IntOrString::String(text.into()), total),
+                Ok(expected),
+                "{text} of {total}"
+            );
         }
         assert!(resolve_int_or_percent(&IntOrString::String("half".into()), 3).is_err());
     }

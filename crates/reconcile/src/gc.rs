@@ -4,9 +4,11 @@
 //! Each object is evaluated on its own from the state of its owners and dependents. Deleting an
 //! owner only causes its dependents to be re-evaluated.
 
-use crate::ownership::{self, ObjectRef, has_finalizer};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use std::collections::BTreeSet;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+
+use crate::ownership::{self, ObjectRef, has_finalizer};
 
 /// The finalizer that keeps an owner until its blocking dependents are deleted.
 pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
@@ -52,7 +54,11 @@ pub struct Step {
 ///
 /// `owners` has one state per owner reference, in the same order. `dependents` are the objects that
 /// reference `object`.
-pub fn collect(object: &ObjectMeta, owners: &[OwnerState], dependents: &[&ObjectMeta]) -> Vec<Step> {
+pub fn collect(
+    object: &ObjectMeta,
+    owners: &[OwnerState],
+    dependents: &[&ObjectMeta],
+) -> Vec<Step> {
     if object.deletion_timestamp.is_some() {
         return if has_finalizer(object, ORPHAN_FINALIZER) {
             orphan(object, dependents)
@@ -64,7 +70,12 @@ pub fn collect(object: &ObjectMeta, owners: &[OwnerState], dependents: &[&Object
     }
     let references = object.owner_references.as_deref().unwrap_or_default();
     let uids = |states: &[OwnerState]| -> Vec<String> {
-        references.iter().zip(owners).filter(|(_, state)| states.contains(state)).map(|(reference, _)| reference.uid.clone()).collect()
+        references
+            .iter()
+            .zip(owners)
+            .filter(|(_, state)| states.contains(state))
+            .map(|(reference, _)| reference.uid.clone())
+            .collect()
     };
     let has_live_owner = owners.contains(&OwnerState::Present);
     let stale_uids = uids(&[OwnerState::Absent, OwnerState::Waiting]);
@@ -74,16 +85,25 @@ pub fn collect(object: &ObjectMeta, owners: &[OwnerState], dependents: &[&Object
     let action = if has_live_owner {
         Action::DropOwners { object: ObjectRef::from_meta(object), owner_uids: stale_uids }
     } else {
-        Action::Delete { object: ObjectRef::from_meta(object), propagation: propagation(object, owners, dependents) }
+        Action::Delete {
+            object: ObjectRef::from_meta(object),
+            propagation: propagation(object, owners, dependents),
+        }
     };
     vec![Step { dependent: None, action }]
 }
 
-fn propagation(object: &ObjectMeta, owners: &[OwnerState], dependents: &[&ObjectMeta]) -> Propagation {
+fn propagation(
+    object: &ObjectMeta,
+    owners: &[OwnerState],
+    dependents: &[&ObjectMeta],
+) -> Propagation {
     let can_wait = !dependents.is_empty() && dependents.iter().all(is_not_waiting);
     if has_finalizer(object, ORPHAN_FINALIZER) {
         Propagation::Orphan
-    } else if has_finalizer(object, FOREGROUND_FINALIZER) || (owners.contains(&OwnerState::Waiting) && can_wait) {
+    } else if has_finalizer(object, FOREGROUND_FINALIZER)
+        || (owners.contains(&OwnerState::Waiting) && can_wait)
+    {
         Propagation::Foreground
     } else {
         Propagation::Background
@@ -103,28 +123,51 @@ fn orphan(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Step> {
         .enumerate()
         .map(|(index, dependent)| Step {
             dependent: Some(index),
-            action: Action::DropOwners { object: ObjectRef::from_meta(dependent), owner_uids: vec![uid.clone()] },
+            action: Action::DropOwners {
+                object: ObjectRef::from_meta(dependent),
+                owner_uids: vec![uid.clone()],
+            },
         })
         .collect();
-    steps.push(Step { dependent: None, action: Action::RemoveFinalizer { object: ObjectRef::from_meta(object), finalizer: ORPHAN_FINALIZER } });
+    steps.push(Step {
+        dependent: None,
+        action: Action::RemoveFinalizer {
+            object: ObjectRef::from_meta(object),
+            finalizer: ORPHAN_FINALIZER,
+        },
+    });
     steps
 }
 
 /// Returns whether `dependent` blocks the foreground deletion of `owner`.
 pub fn blocks(dependent: &ObjectMeta, owner: &ObjectMeta) -> bool {
     let mut references = dependent.owner_references.iter().flatten();
-    references.any(|reference| reference.uid == ownership::uid(owner) && reference.block_owner_deletion == Some(true))
+    references.any(|reference| {
+        reference.uid == ownership::uid(owner) && reference.block_owner_deletion == Some(true)
+    })
 }
 
 /// Returns the UIDs of `object` and all owners whose foreground deletion transitively waits for it.
 /// Waiting for any of them would deadlock.
 ///
 /// `owner` resolves a reference from the given namespace.
-pub fn waiting_owners(object: &ObjectMeta, owner: impl Fn(&OwnerReference, Option<&str>) -> Option<ObjectMeta>) -> BTreeSet<String> {
-    let (mut found, mut next) = (BTreeSet::from([ownership::uid(object).to_owned()]), vec![object.clone()]);
+pub fn waiting_owners(
+    object: &ObjectMeta,
+    owner: impl Fn(&OwnerReference, Option<&str>) -> Option<ObjectMeta>,
+) -> BTreeSet<String> {
+    let (mut found, mut next) =
+        (BTreeSet::from([ownership::uid(object).to_owned()]), vec![object.clone()]);
     while let Some(object) = next.pop() {
-        let owners = object.owner_references.iter().flatten().filter_map(|reference| owner(reference, object.namespace.as_deref()));
-        next.extend(owners.filter(|owner| !is_not_waiting(&owner) && blocks(&object, owner) && found.insert(ownership::uid(owner).to_owned())));
+        let owners = object
+            .owner_references
+            .iter()
+            .flatten()
+            .filter_map(|reference| owner(reference, object.namespace.as_deref()));
+        next.extend(owners.filter(|owner| {
+            !is_not_waiting(&owner)
+                && blocks(&object, owner)
+                && found.insert(ownership::uid(owner).to_owned())
+        }));
     }
     found
 }
@@ -135,17 +178,29 @@ fn finish_foreground(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Ste
     if dependents.iter().any(|dependent| blocks(dependent, object)) {
         return Vec::new();
     }
-    vec![Step { dependent: None, action: Action::RemoveFinalizer { object: ObjectRef::from_meta(object), finalizer: FOREGROUND_FINALIZER } }]
+    vec![Step {
+        dependent: None,
+        action: Action::RemoveFinalizer {
+            object: ObjectRef::from_meta(object),
+            finalizer: FOREGROUND_FINALIZER,
+        },
+    }]
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use OwnerState::{Absent, Present, Waiting};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-    fn object(uid: &str, owners: &[(&str, bool)], finalizers: &[&str], deleting: bool) -> ObjectMeta {
+    use super::*;
+
+    fn object(
+        uid: &str,
+        owners: &[(&str, bool)],
+        finalizers: &[&str],
+        deleting: bool,
+    ) -> ObjectMeta {
         let reference = |(uid, block): &(&str, bool)| OwnerReference {
             uid: (*uid).into(),
             block_owner_deletion: Some(*block),
@@ -165,9 +220,15 @@ mod tests {
             .into_iter()
             .map(|step| {
                 let (object, action) = match step.action {
-                    Action::DropOwners { object, owner_uids } => (object, format!("drop {}", owner_uids.join("+"))),
-                    Action::Delete { object, propagation } => (object, format!("delete {propagation:?}")),
-                    Action::RemoveFinalizer { object, finalizer } => (object, format!("strip {finalizer}")),
+                    Action::DropOwners { object, owner_uids } => {
+                        (object, format!("drop {}", owner_uids.join("+")))
+                    }
+                    Action::Delete { object, propagation } => {
+                        (object, format!("delete {propagation:?}"))
+                    }
+                    Action::RemoveFinalizer { object, finalizer } => {
+                        (object, format!("strip {finalizer}"))
+                    }
                 };
                 format!("{}: {action}", object.uid)
             })
@@ -195,10 +256,15 @@ mod tests {
         ];
         for (owners, finalizers, has_dependents, deleting, expected) in rows {
             let names: Vec<String> = (0..owners.len()).map(|i| format!("o{i}")).collect();
-            let references: Vec<(&str, bool)> = names.iter().map(|name| (name.as_str(), true)).collect();
+            let references: Vec<(&str, bool)> =
+                names.iter().map(|name| (name.as_str(), true)).collect();
             let object = object("x", &references, finalizers, deleting);
             let dependents: &[&ObjectMeta] = if has_dependents { &[&child] } else { &[] };
-            assert_eq!(describe(collect(&object, owners, dependents)), expected, "{owners:?} {finalizers:?} {has_dependents} {deleting}");
+            assert_eq!(
+                describe(collect(&object, owners, dependents)),
+                expected,
+                "{owners:?} {finalizers:?} {has_dependents} {deleting}"
+            );
         }
     }
 
@@ -208,7 +274,10 @@ mod tests {
         let second = object("b", &[("a", true)], &[], false);
         assert_eq!(describe(collect(&second, &[Waiting], &[&first])), ["b: delete Background"]);
         let sibling = object("c", &[("b", true)], &[], false);
-        assert_eq!(describe(collect(&second, &[Waiting], &[&first, &sibling])), ["b: delete Background"]);
+        assert_eq!(
+            describe(collect(&second, &[Waiting], &[&first, &sibling])),
+            ["b: delete Background"]
+        );
     }
 
     #[test]
@@ -217,7 +286,10 @@ mod tests {
         let blocking = object("b", &[("x", true)], &[], true);
         let non_blocking = object("l", &[("x", false)], &[], false);
         assert!(collect(&owner, &[], &[&blocking, &non_blocking]).is_empty());
-        assert_eq!(describe(collect(&owner, &[], &[&non_blocking])), ["x: strip foregroundDeletion"]);
+        assert_eq!(
+            describe(collect(&owner, &[], &[&non_blocking])),
+            ["x: strip foregroundDeletion"]
+        );
     }
 
     #[test]

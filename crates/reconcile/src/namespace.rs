@@ -2,13 +2,14 @@
 //!
 //! Types, reasons and messages match upstream. Conditions of other types are preserved.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::NamespaceCondition,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use piecework_api::time::whole_seconds;
-use std::collections::BTreeMap;
 
 use crate::ownership::TRACKING_FINALIZER;
 
@@ -29,15 +30,28 @@ pub struct RemainingObjects {
 /// the tracking finalizer does not block: its Job may be waiting for a replacement that can no
 /// longer be created, so the Job has to be deleted first.
 pub fn blocks_content_deletion(pod: &ObjectMeta, phase: &str) -> bool {
-    let terminated = piecework_api::pod::is_terminal_phase(phase) || pod.deletion_grace_period_seconds == Some(0);
+    let terminated = piecework_api::pod::is_terminal_phase(phase)
+        || pod.deletion_grace_period_seconds == Some(0);
     !terminated || pod.finalizers.iter().flatten().any(|finalizer| finalizer != TRACKING_FINALIZER)
 }
 
 /// The type, reason and message of each condition while it is `False`.
 const DEFAULT_CONDITIONS: [(&str, &str, &str); 5] = [
-    ("NamespaceDeletionDiscoveryFailure", "ResourcesDiscovered", "All resources successfully discovered"),
-    ("NamespaceDeletionGroupVersionParsingFailure", "ParsedGroupVersions", "All legacy kube types successfully parsed"),
-    ("NamespaceDeletionContentFailure", "ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
+    (
+        "NamespaceDeletionDiscoveryFailure",
+        "ResourcesDiscovered",
+        "All resources successfully discovered",
+    ),
+    (
+        "NamespaceDeletionGroupVersionParsingFailure",
+        "ParsedGroupVersions",
+        "All legacy kube types successfully parsed",
+    ),
+    (
+        "NamespaceDeletionContentFailure",
+        "ContentDeleted",
+        "All content successfully deleted, may be waiting on finalization",
+    ),
     (REMAINING, "ContentRemoved", "All content successfully removed"),
     (FINALIZERS, "ContentHasNoFinalizers", "All content-preserving finalizers finished"),
 ];
@@ -45,30 +59,55 @@ const REMAINING: &str = "NamespaceContentRemaining";
 const FINALIZERS: &str = "NamespaceFinalizersRemaining";
 
 /// Returns the updated conditions, or `None` if `current` is up to date.
-pub fn conditions(remaining: &[RemainingObjects], current: &[NamespaceCondition], now: Timestamp) -> Option<Vec<NamespaceCondition>> {
-    let mut resources: Vec<String> =
-        remaining.iter().map(|remaining| format!("{}.{} has {} resource instances", remaining.resource, remaining.group, remaining.finalizers.len())).collect();
+pub fn conditions(
+    remaining: &[RemainingObjects],
+    current: &[NamespaceCondition],
+    now: Timestamp,
+) -> Option<Vec<NamespaceCondition>> {
+    let mut resources: Vec<String> = remaining
+        .iter()
+        .map(|remaining| {
+            format!(
+                "{}.{} has {} resource instances",
+                remaining.resource,
+                remaining.group,
+                remaining.finalizers.len()
+            )
+        })
+        .collect();
     resources.sort();
     let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
     for finalizer in remaining.iter().flat_map(|remaining| &remaining.finalizers).flatten() {
         *finalizers.entry(finalizer).or_default() += 1;
     }
-    let finalizers: Vec<String> = finalizers.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect();
+    let finalizers: Vec<String> = finalizers
+        .iter()
+        .map(|(name, count)| format!("{name} in {count} resource instances"))
+        .collect();
     let mut list = current.to_vec();
     for (type_, reason, message) in DEFAULT_CONDITIONS {
         let blocker = match type_ {
-            REMAINING if !resources.is_empty() => Some(("SomeResourcesRemain", "Some resources are remaining", &resources)),
-            FINALIZERS if !finalizers.is_empty() => {
-                Some(("SomeFinalizersRemain", "Some content in the namespace has finalizers remaining", &finalizers))
+            REMAINING if !resources.is_empty() => {
+                Some(("SomeResourcesRemain", "Some resources are remaining", &resources))
             }
+            FINALIZERS if !finalizers.is_empty() => Some((
+                "SomeFinalizersRemain",
+                "Some content in the namespace has finalizers remaining",
+                &finalizers,
+            )),
             _ => None,
         };
         let (status, reason, message) = match blocker {
-            Some((reason, prefix, list)) => ("True", reason, format!("{prefix}: {}", list.join(", "))),
+            Some((reason, prefix, list)) => {
+                ("True", reason, format!("{prefix}: {}", list.join(", ")))
+            }
             None => ("False", reason, message.to_owned()),
         };
         let old = list.iter_mut().find(|current| current.type_ == type_);
-        let since = old.as_ref().filter(|old| old.status == status).and_then(|old| old.last_transition_time.clone());
+        let since = old
+            .as_ref()
+            .filter(|old| old.status == status)
+            .and_then(|old| old.last_transition_time.clone());
         let new = NamespaceCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
@@ -89,7 +128,10 @@ mod tests {
     use super::*;
 
     fn remaining(resource: &str, group: &str, finalizers: &[&[&str]]) -> RemainingObjects {
-        let finalizers = finalizers.iter().map(|list| list.iter().map(|name| (*name).to_owned()).collect()).collect();
+        let finalizers = finalizers
+            .iter()
+            .map(|list| list.iter().map(|name| (*name).to_owned()).collect())
+            .collect();
         RemainingObjects { resource: resource.into(), group: group.into(), finalizers }
     }
 
@@ -110,17 +152,28 @@ mod tests {
                 finalizers: Some(finalizers.iter().map(|name| (*name).to_owned()).collect()),
                 ..ObjectMeta::default()
             };
-            assert_eq!(blocks_content_deletion(&pod, phase), wait, "{phase} {grace} {finalizers:?}");
+            assert_eq!(
+                blocks_content_deletion(&pod, phase),
+                wait,
+                "{phase} {grace} {finalizers:?}"
+            );
         }
     }
 
     #[test]
     fn conditions_list_remaining_content() {
         let at = |second| Timestamp::from_second(second).expect("a valid timestamp");
-        let objects = [remaining("jobs", "batch", &[&["a.b/c"], &["a.b/c", "d.e/f"]]), remaining("configmaps", "", &[&[]])];
+        let objects = [
+            remaining("jobs", "batch", &[&["a.b/c"], &["a.b/c", "d.e/f"]]),
+            remaining("configmaps", "", &[&[]]),
+        ];
         let first = conditions(&objects, &[], at(1)).expect("conditions should be added");
         let summarize = |list: &[NamespaceCondition], type_: &str| {
-            let found = list.iter().find(|condition| condition.type_ == type_).cloned().expect("all types are there");
+            let found = list
+                .iter()
+                .find(|condition| condition.type_ == type_)
+                .cloned()
+                .expect("all types are there");
             (
                 found.status,
                 found.reason.unwrap_or_default(),
@@ -128,20 +181,33 @@ mod tests {
                 found.last_transition_time.map(|time| time.0),
             )
         };
-        let resources = "Some resources are remaining: configmaps. has 1 resource instances, jobs.batch has 2 resource instances";
-        assert_eq!(summarize(&first, REMAINING), ("True".into(), "SomeResourcesRemain".into(), resources.into(), Some(at(1))));
-        let finalizers =
-            "Some content in the namespace has finalizers remaining: a.b/c in 2 resource instances, d.e/f in 1 resource instances";
+        let resources = "Some resources are remaining: configmaps. has 1 resource instances, \
+             jobs.batch has 2 resource instances";
+        assert_eq!(
+            summarize(&first, REMAINING),
+            ("True".into(), "SomeResourcesRemain".into(), resources.into(), Some(at(1)))
+        );
+        let finalizers = "Some content in the namespace has finalizers remaining: a.b/c in 2 \
+             resource instances, d.e/f in 1 resource instances";
         assert_eq!(summarize(&first, FINALIZERS).2, finalizers);
         assert_eq!(summarize(&first, "NamespaceDeletionContentFailure").0, "False");
         assert_eq!(conditions(&objects, &first, at(2)), None);
-        let foreign = NamespaceCondition { type_: "Theirs".into(), status: "True".into(), ..NamespaceCondition::default() };
-        let with_foreign = conditions(&objects, std::slice::from_ref(&foreign), at(1)).expect("conditions should be added");
+        let foreign = NamespaceCondition {
+            type_: "Theirs".into(),
+            status: "True".into(),
+            ..NamespaceCondition::default()
+        };
+        let with_foreign = conditions(&objects, std::slice::from_ref(&foreign), at(1))
+            .expect("conditions should be added");
         assert_eq!((&with_foreign[0], &with_foreign[1..]), (&foreign, &first[..]));
         // Only the finalizer condition transitions, so the other keeps its timestamp.
         let updated = conditions(&objects[1..], &first, at(3)).expect("conditions should change");
         assert_eq!(
-            (summarize(&updated, REMAINING).3, summarize(&updated, FINALIZERS).0, summarize(&updated, FINALIZERS).3),
+            (
+                summarize(&updated, REMAINING).3,
+                summarize(&updated, FINALIZERS).0,
+                summarize(&updated, FINALIZERS).3
+            ),
             (Some(at(1)), "False".into(), Some(at(3)))
         );
     }

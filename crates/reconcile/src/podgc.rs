@@ -3,13 +3,15 @@
 //! Selects Pods that no node agent will clean up, terminated Pods above a threshold, and stale
 //! `DisruptionTarget` conditions.
 
-use crate::{job::pods, node, ownership::ObjectRef};
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, Pod};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Node, Pod};
+
+use crate::{job::pods, node, ownership::ObjectRef};
 
 /// The collection interval (spec/jobs.md appendix B).
 pub const INTERVAL: SignedDuration = SignedDuration::from_secs(20);
@@ -17,7 +19,8 @@ pub const INTERVAL: SignedDuration = SignedDuration::from_secs(20);
 pub const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// The number of terminated Pods to keep.
 pub const TERMINATED_THRESHOLD: usize = 12_500;
-/// How long a Pod may have the condition DisruptionTarget without being deleted (as in upstream's disruption controller).
+/// How long a Pod may have the condition DisruptionTarget without being deleted (as in upstream's
+/// disruption controller).
 pub const DISRUPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
 /// A Pod to force-delete.
@@ -37,7 +40,8 @@ pub enum Cause {
     /// Its node does not exist. The applier confirms this with a live read and sets
     /// `DisruptionTarget` (`DeletionByPodGC`) along with the phase.
     NodeGone,
-    /// Being deleted on a node that is not ready and that an administrator has marked as out of service.
+    /// Being deleted on a node that is not ready and that an administrator has marked as out of
+    /// service.
     OutOfService,
     /// Being deleted and never scheduled.
     Unscheduled,
@@ -50,7 +54,8 @@ pub const NODE_GONE_MESSAGE: &str = "PodGC: node no longer exists";
 pub fn out_of_service<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<String> {
     let marked = |node: &&Node| {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-        node::state(node) != node::State::Ready && taints.iter().any(|taint| taint.key == node::OUT_OF_SERVICE)
+        node::state(node) != node::State::Ready
+            && taints.iter().any(|taint| taint.key == node::OUT_OF_SERVICE)
     };
     nodes.into_iter().filter(marked).filter_map(|node| node.metadata.name.clone()).collect()
 }
@@ -70,20 +75,37 @@ pub fn collect(
 ) -> Vec<Removal> {
     let (mut removals, mut uids) = (Vec::new(), BTreeSet::new());
     let mut add = |pod: &Pod, cause| {
-        let removal = Removal { pod: ObjectRef::from_meta(&pod.metadata), cause, fail_first: cause != Cause::Threshold && !pods::has_terminated(pod) };
+        let removal = Removal {
+            pod: ObjectRef::from_meta(&pod.metadata),
+            cause,
+            fail_first: cause != Cause::Threshold && !pods::has_terminated(pod),
+        };
         removals.extend(uids.insert(removal.pod.uid.clone()).then_some(removal));
     };
-    let quarantine_expired = |node: &str| missing_since.get(node).is_some_and(|since| now.duration_since(*since) >= QUARANTINE);
+    let quarantine_expired = |node: &str| {
+        missing_since.get(node).is_some_and(|since| now.duration_since(*since) >= QUARANTINE)
+    };
     for pod in all_pods {
         match piecework_api::pod::node(pod) {
-            None if pods::is_deleting(pod) && !pods::has_terminated(pod) => add(pod, Cause::Unscheduled),
-            Some(node) if !nodes.contains(node) && quarantine_expired(node) => add(pod, Cause::NodeGone),
-            Some(node) if out_of_service.contains(node) && pods::is_deleting(pod) => add(pod, Cause::OutOfService),
+            None if pods::is_deleting(pod) && !pods::has_terminated(pod) => {
+                add(pod, Cause::Unscheduled)
+            }
+            Some(node) if !nodes.contains(node) && quarantine_expired(node) => {
+                add(pod, Cause::NodeGone)
+            }
+            Some(node) if out_of_service.contains(node) && pods::is_deleting(pod) => {
+                add(pod, Cause::OutOfService)
+            }
             _ => {}
         }
     }
-    let terminated = all_pods.iter().enumerate().filter(|(_, pod)| pods::has_terminated(pod) && !pods::is_deleting(pod));
-    let mut terminated: Vec<_> = terminated.map(|(index, pod)| (!is_evicted(pod), pods::creation_time(pod), index)).collect();
+    let terminated = all_pods
+        .iter()
+        .enumerate()
+        .filter(|(_, pod)| pods::has_terminated(pod) && !pods::is_deleting(pod));
+    let mut terminated: Vec<_> = terminated
+        .map(|(index, pod)| (!is_evicted(pod), pods::creation_time(pod), index))
+        .collect();
     let surplus = terminated.len().saturating_sub(threshold);
     if surplus > 0 {
         terminated.sort_unstable();
@@ -102,8 +124,20 @@ pub fn track_missing_nodes(
     before: &BTreeMap<String, Timestamp>,
     now: Timestamp,
 ) -> BTreeMap<String, Timestamp> {
-    let missing: BTreeSet<&str> = all_pods.iter().filter_map(|pod| piecework_api::pod::node(pod)).filter(|node| !nodes.contains(*node)).collect();
-    missing.into_iter().map(|node| (node.to_owned(), before.get(node).copied().filter(|since| *since <= now).unwrap_or(now))).collect()
+    let missing: BTreeSet<&str> = all_pods
+        .iter()
+        .filter_map(|pod| piecework_api::pod::node(pod))
+        .filter(|node| !nodes.contains(*node))
+        .collect();
+    missing
+        .into_iter()
+        .map(|node| {
+            (
+                node.to_owned(),
+                before.get(node).copied().filter(|since| *since <= now).unwrap_or(now),
+            )
+        })
+        .collect()
 }
 
 fn is_evicted(pod: &Pod) -> bool {
@@ -116,33 +150,52 @@ fn is_evicted(pod: &Pod) -> bool {
 /// their node are exempt, because the node terminates them itself.
 pub fn has_stale_disruption(pod: &Pod, now: Timestamp) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let Some(target) = conditions.find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True") else { return false };
+    let Some(target) = conditions
+        .find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True")
+    else {
+        return false;
+    };
     pod.metadata.deletion_timestamp.is_none()
         && !piecework_api::pod::has_terminated(pod)
         && target.reason.as_deref() != Some("TerminationByKubelet")
-        && target.last_transition_time.as_ref().is_some_and(|since| now.duration_since(since.0) >= DISRUPTION_TIMEOUT)
+        && target
+            .last_transition_time
+            .as_ref()
+            .is_some_and(|since| now.duration_since(since.0) >= DISRUPTION_TIMEOUT)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use k8s_openapi::{
         api::core::v1::{PodCondition, PodSpec, PodStatus},
         apimachinery::pkg::apis::meta::v1::Time,
     };
 
+    use super::*;
+
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
-    fn pod(uid: &str, node: &str, phase: &str, deleting: bool, created: i64, reason: &str) -> Arc<Pod> {
+    fn pod(
+        uid: &str,
+        node: &str,
+        phase: &str,
+        deleting: bool,
+        created: i64,
+        reason: &str,
+    ) -> Arc<Pod> {
         let mut pod = Pod::default();
         pod.metadata.uid = Some(uid.into());
         pod.metadata.creation_timestamp = Some(Time(at(created)));
         pod.metadata.deletion_timestamp = deleting.then(|| Time(at(created)));
         pod.spec = Some(PodSpec { node_name: Some(node.into()), ..PodSpec::default() });
-        pod.status = Some(PodStatus { phase: Some(phase.into()), reason: Some(reason.into()), ..PodStatus::default() });
+        pod.status = Some(PodStatus {
+            phase: Some(phase.into()),
+            reason: Some(reason.into()),
+            ..PodStatus::default()
+        });
         Arc::new(pod)
     }
 
@@ -156,8 +209,15 @@ mod tests {
             ("Running", false, "TerminationByKubelet", 120, false),
         ] {
             let mut pod = Arc::unwrap_or_clone(pod("p", "n", phase, deleting, 0, ""));
-            let (type_, status, reason) = ("DisruptionTarget".into(), "True".into(), Some(reason.into()));
-            let target = PodCondition { type_, status, reason, last_transition_time: Some(Time(at(0))), ..PodCondition::default() };
+            let (type_, status, reason) =
+                ("DisruptionTarget".into(), "True".into(), Some(reason.into()));
+            let target = PodCondition {
+                type_,
+                status,
+                reason,
+                last_transition_time: Some(Time(at(0))),
+                ..PodCondition::default()
+            };
             pod.status.as_mut().unwrap().conditions = Some(vec![target]);
             assert_eq!(has_stale_disruption(&pod, at(now)), stale, "{pod:?} {now}");
         }
@@ -181,13 +241,21 @@ mod tests {
         ];
         let nodes: BTreeSet<String> = ["n".to_owned(), "off".to_owned()].into();
         let off = ["off".to_owned()].into();
-        let set_back = track_missing_nodes(&all_pods, &nodes, &track_missing_nodes(&all_pods, &nodes, &BTreeMap::new(), at(40)), at(20));
+        let set_back = track_missing_nodes(
+            &all_pods,
+            &nodes,
+            &track_missing_nodes(&all_pods, &nodes, &BTreeMap::new(), at(40)),
+            at(20),
+        );
         assert!(!set_back.is_empty() && set_back.values().all(|since| *since == at(20)));
         let mut since = track_missing_nodes(&all_pods, &nodes, &BTreeMap::new(), at(0));
         since.insert("just-gone".into(), at(1));
         let since = track_missing_nodes(&all_pods, &nodes, &since, at(40));
         let removed: Vec<(String, Cause, bool)> =
-            collect(&all_pods, &nodes, &off, &since, 2, at(40)).into_iter().map(|r| (r.pod.uid, r.cause, r.fail_first)).collect();
+            collect(&all_pods, &nodes, &off, &since, 2, at(40))
+                .into_iter()
+                .map(|r| (r.pod.uid, r.cause, r.fail_first))
+                .collect();
         let expected = [
             ("lost", Cause::NodeGone, true),
             ("lost-ended", Cause::NodeGone, false),
@@ -203,10 +271,13 @@ mod tests {
     fn out_of_service_requires_taint_and_not_ready() {
         let node = |name: &str, ready: &str, key: &str| -> Node {
             let ready = serde_json::json!({"type": "Ready", "status": ready});
-            let taints = serde_json::json!([{"key": key, "effect": "NoExecute", "value": "nodeshutdown"}]);
-            piecework_codec::from_value(
-                serde_json::json!({"metadata": {"name": name}, "spec": {"taints": taints}, "status": {"conditions": [ready]}}),
-            )
+            let taints =
+                serde_json::json!([{"key": key, "effect": "NoExecute", "value": "nodeshutdown"}]);
+            piecework_codec::from_value(serde_json::json!({
+                "metadata": {"name": name},
+                "spec": {"taints": taints},
+                "status": {"conditions": [ready]},
+            }))
             .unwrap()
         };
         let nodes = [

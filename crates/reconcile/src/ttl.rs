@@ -1,9 +1,10 @@
 //! Applies `ttlSecondsAfterFinished` to finished Jobs, whatever owns or manages them
 //! (spec/jobs.md 6; "TTL mechanism for finished Jobs" on the Jobs page).
 
-use crate::job::conditions::{self, COMPLETE, FAILED};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
+
+use crate::job::conditions::{self, COMPLETE, FAILED};
 
 /// No TTL deletes a Job sooner after its `creationTimestamp`, so that `kubectl wait` can find it.
 /// This guarantees two seconds, because the timestamp is rounded down to a whole second.
@@ -24,24 +25,39 @@ pub enum Decision {
 
 /// Checks whether the Job's TTL has expired at `now`.
 pub fn decide(job: &Job, now: Timestamp) -> Decision {
-    let Some(ttl) = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished) else { return Decision::Keep };
-    let terminal = job.status.as_ref().and_then(|status| conditions::find_true(status, COMPLETE).or_else(|| conditions::find_true(status, FAILED)));
-    let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else { return Decision::Keep };
+    let Some(ttl) = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished) else {
+        return Decision::Keep;
+    };
+    let terminal = job.status.as_ref().and_then(|status| {
+        conditions::find_true(status, COMPLETE).or_else(|| conditions::find_true(status, FAILED))
+    });
+    let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else {
+        return Decision::Keep;
+    };
     let Some(finished) = &terminal.last_transition_time else { return Decision::MissingFinishTime };
-    let expiry = finished.0.saturating_add(SignedDuration::from_secs(i64::from(ttl.max(0)))).unwrap_or(Timestamp::MAX);
-    // A creation after the end means that a clock was set back, which must not keep the Job for long.
-    let created = job.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |created| created.0.min(finished.0));
+    let expiry = finished
+        .0
+        .saturating_add(SignedDuration::from_secs(i64::from(ttl.max(0))))
+        .unwrap_or(Timestamp::MAX);
+    // A creation after the end means that a clock was set back, which must not keep the Job for
+    // long.
+    let created = job
+        .metadata
+        .creation_timestamp
+        .as_ref()
+        .map_or(Timestamp::MIN, |created| created.0.min(finished.0));
     let expiry = expiry.max(created.saturating_add(MINIMUM_JOB_AGE).unwrap_or(Timestamp::MAX));
     if expiry > now { Decision::RequeueAt(expiry) } else { Decision::Delete { since: expiry } }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k8s_openapi::{
         api::batch::v1::{JobCondition, JobSpec, JobStatus},
         apimachinery::pkg::apis::meta::v1::{OwnerReference, Time},
     };
+
+    use super::*;
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap_or_default()
@@ -49,7 +65,12 @@ mod tests {
 
     fn condition(type_: &str, value: &str, second: Option<i64>) -> JobCondition {
         let last_transition_time = second.map(|second| Time(at(second)));
-        JobCondition { type_: type_.into(), status: value.into(), last_transition_time, ..JobCondition::default() }
+        JobCondition {
+            type_: type_.into(),
+            status: value.into(),
+            last_transition_time,
+            ..JobCondition::default()
+        }
     }
 
     fn job(ttl: Option<i32>, conditions: Vec<JobCondition>) -> Job {
@@ -62,7 +83,7 @@ mod tests {
 
     #[test]
     fn decisions() {
-        use Decision::{Delete, Keep, RequeueAt, MissingFinishTime};
+        use Decision::{Delete, Keep, MissingFinishTime, RequeueAt};
         let delete = |second| Delete { since: at(second) };
         // (ttl, type and status of the condition, its time, now, decision)
         let rows = [
@@ -81,29 +102,61 @@ mod tests {
             // Clock skew: finished an hour from now.
             (Some(0), "Complete", "True", Some(4600), 1000, RequeueAt(at(4600))),
             (Some(10), "Complete", "True", Some(4600), 1000, RequeueAt(at(4610))),
-            (Some(i32::MAX), "Complete", "True", Some(1000), 2000, RequeueAt(at(1000 + i64::from(i32::MAX)))),
+            (
+                Some(i32::MAX),
+                "Complete",
+                "True",
+                Some(1000),
+                2000,
+                RequeueAt(at(1000 + i64::from(i32::MAX))),
+            ),
             (Some(0), "Complete", "True", None, 2000, MissingFinishTime),
         ];
         for (ttl, type_, value, time, now, decision) in rows {
             let job = job(ttl, vec![condition(type_, value, time)]);
-            assert_eq!(decide(&job, at(now)), decision, "{ttl:?} {type_}={value} at {time:?}, now {now}");
+            assert_eq!(
+                decide(&job, at(now)),
+                decision,
+                "{ttl:?} {type_}={value} at {time:?}, now {now}"
+            );
         }
     }
 
     #[test]
     fn a_job_stays_for_two_seconds_after_its_creation() {
         // Created between 1000.0 and 1000.999: (TTL, finished, deleted)
-        for (ttl, finished, deleted) in [(0, 1000, 1003), (1, 1000, 1003), (0, 1002, 1003), (0, 1004, 1004), (5, 1000, 1005), (0, 10, 13)] {
+        for (ttl, finished, deleted) in [
+            (0, 1000, 1003),
+            (1, 1000, 1003),
+            (0, 1002, 1003),
+            (0, 1004, 1004),
+            (5, 1000, 1005),
+            (0, 10, 13),
+        ] {
             let mut job = job(Some(ttl), vec![condition("Complete", "True", Some(finished))]);
             job.metadata.creation_timestamp = Some(Time(at(1000)));
-            assert_eq!(decide(&job, at(deleted - 1)), Decision::RequeueAt(at(deleted)), "{ttl} {finished}");
-            assert_eq!(decide(&job, at(deleted)), Decision::Delete { since: at(deleted) }, "{ttl} {finished}");
+            assert_eq!(
+                decide(&job, at(deleted - 1)),
+                Decision::RequeueAt(at(deleted)),
+                "{ttl} {finished}"
+            );
+            assert_eq!(
+                decide(&job, at(deleted)),
+                Decision::Delete { since: at(deleted) },
+                "{ttl} {finished}"
+            );
         }
     }
 
     #[test]
     fn ttl_starts_at_terminal_condition() {
-        let job = job(Some(10), vec![condition("SuccessCriteriaMet", "True", Some(500)), condition("Complete", "True", Some(1000))]);
+        let job = job(
+            Some(10),
+            vec![
+                condition("SuccessCriteriaMet", "True", Some(500)),
+                condition("Complete", "True", Some(1000)),
+            ],
+        );
         assert_eq!(decide(&job, at(600)), Decision::RequeueAt(at(1010)));
     }
 
@@ -111,7 +164,8 @@ mod tests {
     fn ignores_owners_and_skips_terminating_jobs() {
         let mut job = job(Some(0), vec![condition("Failed", "True", Some(1000))]);
         job.spec.get_or_insert_default().managed_by = Some("example.com/other".into());
-        job.metadata.owner_references = Some(vec![OwnerReference { kind: "CronJob".into(), ..OwnerReference::default() }]);
+        job.metadata.owner_references =
+            Some(vec![OwnerReference { kind: "CronJob".into(), ..OwnerReference::default() }]);
         assert_eq!(decide(&job, at(1000)), Decision::Delete { since: at(1000) });
         job.metadata.deletion_timestamp = Some(Time(at(1000)));
         assert_eq!(decide(&job, at(1000)), Decision::Keep);

@@ -15,13 +15,21 @@ use piecework_runtime::{
 async fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let [_, shim, count, parallel, network] = &arguments[..] else {
-        panic!("usage: throughput SHIM COUNT CONCURRENCY host|own (with /tmp/runtime/busybox from the tests)")
+        panic!(
+            "usage: throughput SHIM COUNT CONCURRENCY host|own (with /tmp/runtime/busybox from \
+             the tests)"
+        )
     };
     let (count, parallel): (usize, usize) = (count.parse().unwrap(), parallel.parse().unwrap());
     let root = PathBuf::from(format!("/tmp/runtime/throughput-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
-    let options =
-        LinuxOptions { root: root.join("runtime"), shim: shim.into(), shim_args: vec!["shim".into()], cni: None, rlimits: Vec::new() };
+    let options = LinuxOptions {
+        root: root.join("runtime"),
+        shim: shim.into(),
+        shim_args: vec!["shim".into()],
+        cni: None,
+        rlimits: Vec::new(),
+    };
     let runtime = LinuxRuntime::open(options).unwrap();
     let own_network = network == "own";
     let permits = Arc::new(tokio::sync::Semaphore::new(parallel));
@@ -43,7 +51,8 @@ async fn main() {
     let seconds = begin.elapsed().as_secs_f64();
     let [create, start, wait, remove] = phases.map(|sum| sum / count as f64 * 1e3);
     println!(
-        "{count} containers, {parallel} at a time, {network} network: {:.0}/s; mean ms: sandbox {create:.1}, start {start:.1}, wait {wait:.1}, remove {remove:.1}",
+        "{count} containers, {parallel} at a time, {network} network: {:.0}/s; \
+         mean ms: sandbox {create:.1}, start {start:.1}, wait {wait:.1}, remove {remove:.1}",
         count as f64 / seconds
     );
     runtime.close_empty().await.unwrap();
@@ -51,7 +60,12 @@ async fn main() {
 }
 
 /// Runs one container in a new sandbox and returns the seconds spent in each phase.
-async fn run_container(runtime: &LinuxRuntime, root: &std::path::Path, number: usize, own_network: bool) -> [f64; 4] {
+async fn run_container(
+    runtime: &LinuxRuntime,
+    root: &std::path::Path,
+    number: usize,
+    own_network: bool,
+) -> [f64; 4] {
     let sandbox = format!("p{number}");
     let mut clock = Instant::now();
     let mut lap = || {

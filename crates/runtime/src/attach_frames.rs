@@ -27,7 +27,15 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 7] = [Kind::Input, Kind::Stdin, Kind::StdinEnd, Kind::Size, Kind::Stdout, Kind::Stderr, Kind::Exited];
+    const ALL: [Kind; 7] = [
+        Kind::Input,
+        Kind::Stdin,
+        Kind::StdinEnd,
+        Kind::Size,
+        Kind::Stdout,
+        Kind::Stderr,
+        Kind::Exited,
+    ];
 
     fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == byte)
@@ -49,7 +57,9 @@ pub fn encode(buffer: &mut Vec<u8>, kind: Kind, payload: &[u8]) {
     };
     match kind {
         Kind::Input | Kind::StdinEnd | Kind::Exited => append(&[]),
-        Kind::Stdin | Kind::Size | Kind::Stdout | Kind::Stderr => payload.chunks(MAX_FRAME_BYTES).for_each(append),
+        Kind::Stdin | Kind::Size | Kind::Stdout | Kind::Stderr => {
+            payload.chunks(MAX_FRAME_BYTES).for_each(append)
+        }
     }
 }
 

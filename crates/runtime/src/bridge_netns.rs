@@ -51,7 +51,10 @@ pub(crate) fn run<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::R
 }
 
 /// Runs `work` in the given network namespace. Blocks.
-pub(crate) fn run_in<T: Send>(namespace: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+pub(crate) fn run_in<T: Send>(
+    namespace: &File,
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     namespace_scope::run(&["net"], || {
         setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)?;
         work()
@@ -87,12 +90,18 @@ pub async fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 ///
 /// Fails if name resolution, entering the namespace or connecting fails.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
-    let pod_range = BRIDGE.get().and_then(|bridge| *bridge.pod_range.read().unwrap_or_else(PoisonError::into_inner));
-    let (Some(pod_range), Ok(address)) = (pod_range, authority.parse::<SocketAddr>()) else { return TcpStream::connect(authority).await };
+    let pod_range = BRIDGE
+        .get()
+        .and_then(|bridge| *bridge.pod_range.read().unwrap_or_else(PoisonError::into_inner));
+    let (Some(pod_range), Ok(address)) = (pod_range, authority.parse::<SocketAddr>()) else {
+        return TcpStream::connect(authority).await;
+    };
     if !matches!(address.ip(), IpAddr::V4(ip) if pod_range.contains(ip)) {
         return TcpStream::connect(address).await;
     }
     // Only create the socket in the namespace, so an unresponsive Pod does not tie up a thread.
-    let socket = tokio::task::spawn_blocking(|| run(TcpSocket::new_v4)).await.map_err(io::Error::other)??;
+    let socket = tokio::task::spawn_blocking(|| run(TcpSocket::new_v4))
+        .await
+        .map_err(io::Error::other)??;
     socket.connect(address).await
 }

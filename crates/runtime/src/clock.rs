@@ -6,7 +6,8 @@ use std::time::Instant;
 use jiff::Timestamp;
 
 /// Now, in UTC with nanoseconds.
-#[allow(clippy::disallowed_methods)] // the named adapter for this crate: the shim and the agent stamp records and log lines
+// the named adapter for this crate: the shim and the agent stamp records and log lines
+#[allow(clippy::disallowed_methods)]
 pub(crate) fn now() -> Timestamp {
     Timestamp::now()
 }

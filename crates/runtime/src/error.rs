@@ -26,7 +26,13 @@ impl Error {
     /// Returns whether the cause is file descriptor exhaustion or a full or failing disk.
     pub(crate) fn is_transient(&self) -> bool {
         use libc::{EDQUOT, EIO, EMFILE, ENFILE, ENOSPC, EROFS};
-        matches!(self, Error::Io { source, .. } if matches!(source.raw_os_error(), Some(EMFILE | ENFILE | ENOSPC | EDQUOT | EIO | EROFS)))
+        matches!(
+            self,
+            Error::Io { source, .. } if matches!(
+                source.raw_os_error(),
+                Some(EMFILE | ENFILE | ENOSPC | EDQUOT | EIO | EROFS)
+            )
+        )
     }
 }
 

@@ -47,7 +47,10 @@ impl AddressRange {
     /// exceeds 32.
     pub fn new(address: Ipv4Addr, prefix: u8) -> Option<Self> {
         let range = AddressRange { network: address, prefix };
-        (prefix <= 32).then(|| AddressRange { network: Ipv4Addr::from(u32::from(address) & range.mask()), prefix })
+        (prefix <= 32).then(|| AddressRange {
+            network: Ipv4Addr::from(u32::from(address) & range.mask()),
+            prefix,
+        })
     }
 
     fn mask(&self) -> u32 {
@@ -105,9 +108,14 @@ impl FromStr for AddressRange {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let invalid = || ParseAddressRangeError::Syntax(text.into());
         let (address, prefix) = text.split_once('/').ok_or_else(invalid)?;
-        let (address, prefix): (Ipv4Addr, u8) = (address.parse().map_err(|_| invalid())?, prefix.parse().map_err(|_| invalid())?);
+        let (address, prefix): (Ipv4Addr, u8) =
+            (address.parse().map_err(|_| invalid())?, prefix.parse().map_err(|_| invalid())?);
         let range = AddressRange::new(address, prefix).ok_or_else(invalid)?;
-        if range.network == address { Ok(range) } else { Err(ParseAddressRangeError::HostBitsSet { input: text.into(), range }) }
+        if range.network == address {
+            Ok(range)
+        } else {
+            Err(ParseAddressRangeError::HostBitsSet { input: text.into(), range })
+        }
     }
 }
 
@@ -199,12 +207,26 @@ mod tests {
         assert_eq!(range.to_string(), "10.96.0.0/12");
         assert_eq!(range.address(1), Some(Ipv4Addr::new(10, 96, 0, 1)));
         assert_eq!(range.address(1 << 20), None);
-        for (address, inside) in [([10, 96, 0, 0], true), ([10, 111, 255, 255], true), ([10, 112, 0, 0], false), ([11, 96, 0, 1], false)] {
+        for (address, inside) in [
+            ([10, 96, 0, 0], true),
+            ([10, 111, 255, 255], true),
+            ([10, 112, 0, 0], false),
+            ([11, 96, 0, 1], false),
+        ] {
             assert_eq!(range.contains(address.into()), inside, "{address:?}");
         }
-        for (other, overlaps) in [("10.96.4.0/22", true), ("10.0.0.0/8", true), ("10.112.0.0/12", false), ("0.0.0.0/0", true)] {
+        for (other, overlaps) in [
+            ("10.96.4.0/22", true),
+            ("10.0.0.0/8", true),
+            ("10.112.0.0/12", false),
+            ("0.0.0.0/0", true),
+        ] {
             let other: AddressRange = other.parse().unwrap();
-            assert_eq!((range.overlaps(other), other.overlaps(range)), (overlaps, overlaps), "{other}");
+            assert_eq!(
+                (range.overlaps(other), other.overlaps(range)),
+                (overlaps, overlaps),
+                "{other}"
+            );
         }
         let all: AddressRange = "0.0.0.0/0".parse().unwrap();
         assert!(all.contains(Ipv4Addr::BROADCAST));

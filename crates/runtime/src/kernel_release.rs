@@ -18,7 +18,13 @@ pub fn parse(release: &str) -> Option<Version> {
 mod tests {
     #[test]
     fn releases() {
-        let rows = [("6.18.44-fc\n", Some((6, 18))), ("5.12-rc1", Some((5, 12))), ("5", Some((5, 0))), ("odd", None), ("", None)];
+        let rows = [
+            ("6.18.44-fc\n", Some((6, 18))),
+            ("5.12-rc1", Some((5, 12))),
+            ("5", Some((5, 0))),
+            ("odd", None),
+            ("", None),
+        ];
         for (release, expected) in rows {
             assert_eq!(super::parse(release), expected, "{release}");
         }

@@ -5,7 +5,8 @@
 //! in the CRI format.
 //!
 //! - [`linux`]: the agent's half of the built-in runtime: cgroups, networking and on-disk state.
-//! - [`shim`]: the single-threaded processes that start and supervise containers and outlive the agent.
+//! - [`shim`]: the single-threaded processes that start and supervise containers and outlive the
+//!   agent.
 //! - [`cri`]: an alternative implementation that delegates to a CRI runtime such as containerd.
 //! - [`forwarding`]: Service and host port forwarding rules.
 //! - `sys`: system calls that need `unsafe`.
@@ -56,7 +57,9 @@ pub use error::Error;
 use forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute};
 pub use linux::{containers::rlimits::ParseRlimitError, privileges::check_privileges, rootless};
 pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
-pub use spec::{ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security};
+pub use spec::{
+    ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security,
+};
 pub use status::{ContainerState, ContainerStatus, Exit, SandboxStatus, SandboxUsage};
 
 /// Makes [`Runtime::signal_container`] send the image's stop signal. Only for runtimes that manage

@@ -32,9 +32,15 @@ mod tests {
     async fn backlog_holds_a_burst_of_connections() {
         let listener = bind((std::net::Ipv4Addr::LOCALHOST, 0)).expect("loopback has a free port");
         let address = listener.local_addr().expect("it is bound");
-        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").ok().and_then(|text| text.trim().parse().ok());
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn")
+            .ok()
+            .and_then(|text| text.trim().parse().ok());
         // Nothing accepts, so a connection beyond the backlog would time out.
-        let connect = |_| std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(60));
-        (0..allowed.unwrap_or(usize::MAX).min(300)).map(connect).collect::<Result<Vec<_>, _>>().expect("all connections should fit in the backlog");
+        let connect =
+            |_| std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(60));
+        (0..allowed.unwrap_or(usize::MAX).min(300))
+            .map(connect)
+            .collect::<Result<Vec<_>, _>>()
+            .expect("all connections should fit in the backlog");
     }
 }

@@ -28,7 +28,10 @@ pub fn rotate(path: &Path) -> io::Result<File> {
     for old in numbers.iter().take((numbers.len() + 2).saturating_sub(MAX_FILES)) {
         fs::remove_file(rotated_path(path, *old))?;
     }
-    let (full, next) = (rotated_path(path, numbers.last().map_or(1, |last| last + 1)), path.with_extension("log.next"));
+    let (full, next) = (
+        rotated_path(path, numbers.last().map_or(1, |last| last + 1)),
+        path.with_extension("log.next"),
+    );
     // Left over if an earlier rotation failed.
     let _ = fs::remove_file(&next);
     let file = OpenOptions::new().append(true).create_new(true).mode(0o640).open(&next)?;
@@ -57,7 +60,9 @@ pub fn list_rotated(path: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(path.parent().unwrap_or(Path::new(".")))? {
         let name = entry?.file_name();
-        numbers.extend(name.to_str().and_then(|name| name.strip_prefix(&*base_name)?.strip_prefix('.')?.parse::<u64>().ok()));
+        numbers.extend(name.to_str().and_then(|name| {
+            name.strip_prefix(&*base_name)?.strip_prefix('.')?.parse::<u64>().ok()
+        }));
     }
     numbers.sort_unstable();
     Ok(numbers)

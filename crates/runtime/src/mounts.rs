@@ -47,7 +47,9 @@ pub fn find_containing(path: &Path) -> io::Result<Mount> {
     let fdinfo = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
     let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
     let found = current()?.into_iter().find(|mount| Some(mount.id.as_str()) == id);
-    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the path's mount is not in /proc/self/mountinfo"))
+    found.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::NotFound, "the path's mount is not in /proc/self/mountinfo")
+    })
 }
 
 /// Parses mountinfo text, skipping malformed lines.
@@ -71,7 +73,10 @@ pub fn parse(mountinfo: &str) -> impl Iterator<Item = Mount> {
 fn unescape(path: &str) -> PathBuf {
     let (mut bytes, mut rest) = (Vec::new(), path.as_bytes());
     while let Some((first, after)) = rest.split_first() {
-        let digits = after.get(..3).filter(|_| *first == b'\\').and_then(|digits| str::from_utf8(digits).ok());
+        let digits = after
+            .get(..3)
+            .filter(|_| *first == b'\\')
+            .and_then(|digits| str::from_utf8(digits).ok());
         match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
             Some(byte) => {
                 bytes.push(byte);
@@ -93,8 +98,8 @@ mod tests {
 
     #[test]
     fn parses_mountinfo() {
-        let text = "32 24 0:28 / /sys/fs/cgroup/unified rw,nosuid shared:1 - cgroup2 none rw,nsdelegate\n1 2 3\n\
-                    40 24 0:30 / /a\\040b\\134c rw master:7 - tmpfs tmpfs rw\n";
+        let text = "32 24 0:28 / /sys/fs/cgroup/unified rw,nosuid shared:1 - cgroup2 none \
+             rw,nsdelegate\n1 2 3\n40 24 0:30 / /a\\040b\\134c rw master:7 - tmpfs tmpfs rw\n";
         let found: Vec<Mount> = parse(text).collect();
         let mount = |id: &str, mount_point: &str, shared: bool, kind: &str, options: &str| Mount {
             id: id.into(),
@@ -105,14 +110,23 @@ mod tests {
         };
         assert_eq!(
             found,
-            [mount("32", "/sys/fs/cgroup/unified", true, "cgroup2", "rw,nsdelegate"), mount("40", "/a b\\c", false, "tmpfs", "rw")]
+            [
+                mount("32", "/sys/fs/cgroup/unified", true, "cgroup2", "rw,nsdelegate"),
+                mount("40", "/a b\\c", false, "tmpfs", "rw")
+            ]
         );
     }
 
     #[test]
     fn finds_mount_of_path() {
         let found = find_containing(Path::new("/proc/self/status")).unwrap();
-        assert_eq!((found.mount_point.as_path(), found.kind.as_str()), (Path::new("/proc"), "proc"));
-        assert_eq!(find_containing(Path::new("/nonexistent")).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(
+            (found.mount_point.as_path(), found.kind.as_str()),
+            (Path::new("/proc"), "proc")
+        );
+        assert_eq!(
+            find_containing(Path::new("/nonexistent")).unwrap_err().kind(),
+            io::ErrorKind::NotFound
+        );
     }
 }

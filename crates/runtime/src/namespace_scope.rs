@@ -44,7 +44,9 @@ impl NamespaceGuard {
 
 impl Drop for NamespaceGuard {
     fn drop(&mut self) {
-        if let Err(error) = self.0.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty())) {
+        if let Err(error) =
+            self.0.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))
+        {
             // This fails only with `ENOMEM`. Abort rather than run server code in a Pod's network;
             // containers survive that. Bypass the logger, whose queue would be lost.
             eprintln!("piecework: failed to restore a thread's namespaces: {error}");
@@ -61,14 +63,22 @@ mod tests {
     #[test]
     #[ignore = "requires root"]
     fn restores_namespaces_even_on_panic() {
-        let current = || ["net", "uts"].map(|kind| std::fs::read_link(format!("/proc/thread-self/ns/{kind}")).unwrap());
-        let leave = || nix::sched::unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS).map(|()| current()).unwrap();
+        let current = || {
+            ["net", "uts"]
+                .map(|kind| std::fs::read_link(format!("/proc/thread-self/ns/{kind}")).unwrap())
+        };
+        let leave = || {
+            nix::sched::unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS)
+                .map(|()| current())
+                .unwrap()
+        };
         let original = current();
         // An unknown kind forces the temporary thread.
         for kinds in [&["net", "uts"][..], &["net", "uts", "other"]] {
             assert_ne!(run(kinds, leave).unwrap(), original);
             assert_eq!(current(), original, "{kinds:?}");
-            let failed = std::panic::catch_unwind(|| run::<()>(kinds, || panic!("{:?}", leave())).unwrap());
+            let failed =
+                std::panic::catch_unwind(|| run::<()>(kinds, || panic!("{:?}", leave())).unwrap());
             assert!(failed.is_err());
             assert_eq!(current(), original, "{kinds:?}");
         }

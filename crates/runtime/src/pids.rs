@@ -10,7 +10,10 @@ const RESERVED_PID_DIVISOR: i64 = 10;
 
 /// Returns the lower of `pid_max` and `threads-max`. Blocks briefly.
 pub fn capacity() -> Option<i64> {
-    min_limit(["pid_max", "threads-max"].map(|name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default()))
+    min_limit(
+        ["pid_max", "threads-max"]
+            .map(|name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default()),
+    )
 }
 
 fn min_limit(texts: [String; 2]) -> Option<i64> {
@@ -28,7 +31,9 @@ mod tests {
 
     #[test]
     fn uses_lowest_readable_limit() {
-        for (texts, expected) in [(["32768\n", "1000\n"], Some(1000)), (["500\n", ""], Some(500)), (["", ""], None)] {
+        for (texts, expected) in
+            [(["32768\n", "1000\n"], Some(1000)), (["500\n", ""], Some(500)), (["", ""], None)]
+        {
             assert_eq!(min_limit(texts.map(str::to_owned)), expected, "{texts:?}");
         }
     }

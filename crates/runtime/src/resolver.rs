@@ -9,7 +9,11 @@ const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// Returns the `resolv.conf` for a Pod with its own network or the host's. Blocks briefly.
 pub fn host_resolv_conf(own_network: bool) -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    if own_network { without_loopback(&read(RESOLV_CONF), &read(SYSTEMD_RESOLV_CONF)) } else { read(RESOLV_CONF) }
+    if own_network {
+        without_loopback(&read(RESOLV_CONF), &read(SYSTEMD_RESOLV_CONF))
+    } else {
+        read(RESOLV_CONF)
+    }
 }
 
 /// Returns the address on a `nameserver` line, ignoring trailing text. See resolv.conf(5).
@@ -20,8 +24,13 @@ pub fn parse_nameserver(line: &str) -> Option<&str> {
 /// Removes loopback nameservers, which other network namespaces cannot reach. Uses `fallback` if
 /// none remain.
 fn without_loopback(host: &str, fallback: &str) -> String {
-    let loopback = |line: &&str| parse_nameserver(line).is_some_and(|server| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()));
-    let has_server = |text: &str| text.lines().any(|line| parse_nameserver(line).is_some() && !loopback(&line));
+    let loopback = |line: &&str| {
+        parse_nameserver(line).is_some_and(|server| {
+            server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        })
+    };
+    let has_server =
+        |text: &str| text.lines().any(|line| parse_nameserver(line).is_some() && !loopback(&line));
     let source = if has_server(host) || !has_server(fallback) { host } else { fallback };
     source.lines().filter(|line| !loopback(line)).map(|line| format!("{line}\n")).collect()
 }
@@ -33,8 +42,16 @@ mod tests {
     #[test]
     fn removes_loopback_nameservers() {
         let rows = [
-            ("nameserver 192.0.2.1\nsearch x\n", "nameserver 192.0.2.9\n", "nameserver 192.0.2.1\nsearch x\n"),
-            ("nameserver 127.0.0.53\nsearch x\n", "nameserver 192.0.2.9\n", "nameserver 192.0.2.9\n"),
+            (
+                "nameserver 192.0.2.1\nsearch x\n",
+                "nameserver 192.0.2.9\n",
+                "nameserver 192.0.2.1\nsearch x\n",
+            ),
+            (
+                "nameserver 127.0.0.53\nsearch x\n",
+                "nameserver 192.0.2.9\n",
+                "nameserver 192.0.2.9\n",
+            ),
             ("nameserver 127.0.0.1\nnameserver 192.0.2.1\n", "", "nameserver 192.0.2.1\n"),
             (" nameserver ::1\n", "", ""),
             ("nameserver 127.0.0.1 # local\n", "nameserver 192.0.2.9\n", "nameserver 192.0.2.9\n"),

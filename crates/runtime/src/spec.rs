@@ -74,13 +74,15 @@ pub struct ContainerSpec {
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
     pub working_dir: String,
-    /// User from the Pod or the image config: name or number, optional `:group`. Resolved inside the root filesystem by the runtime.
+    /// User from the Pod or the image config: name or number, optional `:group`. Resolved inside
+    /// the root filesystem by the runtime.
     pub user: String,
     pub supplemental_groups: Vec<u32>,
     pub mounts: Vec<Mount>,
     pub resources: Resources,
     pub security: Security,
-    /// Volumes that the image declares: directories of the node that start with the image's content.
+    /// Volumes that the image declares: directories of the node that start with the image's
+    /// content.
     pub image_volumes: Vec<String>,
     /// Override the node's defaults.
     pub rlimits: Vec<Rlimit>,
@@ -106,7 +108,10 @@ pub struct ContainerSpec {
 impl ContainerSpec {
     /// Creates the log file's directory. Blocking.
     pub(crate) fn create_log_directory(&self) -> Result<(), Error> {
-        self.log_path.parent().map_or(Ok(()), std::fs::create_dir_all).context(|| format!("create the directory of {}", self.log_path.display()))
+        self.log_path
+            .parent()
+            .map_or(Ok(()), std::fs::create_dir_all)
+            .context(|| format!("create the directory of {}", self.log_path.display()))
     }
 }
 
@@ -181,7 +186,9 @@ pub struct Security {
 impl Security {
     /// Returns whether the container may have `CAP_SYS_ADMIN`.
     pub(crate) fn may_mount(&self) -> bool {
-        let admin = |name: &String| ["ALL", "SYS_ADMIN"].contains(&name.to_uppercase().trim_start_matches("CAP_"));
+        let admin = |name: &String| {
+            ["ALL", "SYS_ADMIN"].contains(&name.to_uppercase().trim_start_matches("CAP_"))
+        };
         self.privileged || self.add_capabilities.iter().any(admin)
     }
 
@@ -211,7 +218,8 @@ mod tests {
     #[test]
     fn detects_containers_that_can_change_cgroups() {
         let plain = Security::default();
-        let with = |name: &str| Security { add_capabilities: vec![name.into()], ..Security::default() };
+        let with =
+            |name: &str| Security { add_capabilities: vec![name.into()], ..Security::default() };
         let rows = [
             (plain.clone(), false),
             (with("NET_ADMIN"), false),

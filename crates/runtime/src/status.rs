@@ -93,7 +93,8 @@ impl Exit {
     }
 }
 
-/// Exit code of a container whose process could not be started, as the kubelet reports it (`StartError`).
+/// Exit code of a container whose process could not be started, as the kubelet reports it
+/// (`StartError`).
 pub const START_ERROR_EXIT_CODE: i32 = 128;
 /// Exit code of a lost container, as the kubelet reports it (`ContainerStatusUnknown`).
 pub const LOST_EXIT_CODE: i32 = 137;

@@ -4,7 +4,9 @@
 mod support;
 
 use piecework_harness::{host_test, main};
-use piecework_runtime::{ContainerSpec, ContainerState, Error, Output, Process, Runtime, linux::LinuxRuntime};
+use piecework_runtime::{
+    ContainerSpec, ContainerState, Error, Output, Process, Runtime, linux::LinuxRuntime,
+};
 use support::{TestNode, options};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -42,7 +44,8 @@ async fn stdin_once_closes_input_and_output_is_complete() {
     // A client without stdin.
     let watcher = node.runtime.attach(&spec.id, false).await.unwrap();
     assert!(watcher.stdin.is_none() && watcher.terminal.is_none());
-    let Process { stdin, stdout, stderr, exit, .. } = node.runtime.attach(&spec.id, true).await.unwrap();
+    let Process { stdin, stdout, stderr, exit, .. } =
+        node.runtime.attach(&spec.id, true).await.unwrap();
     let mut stdin = stdin.unwrap();
     // Exceed all buffers, using long lines so that record prefixes do not trigger log rotation.
     let sent = format!("{}\n", "0123456789abcdef".repeat(64)).repeat(3_000);
@@ -50,12 +53,21 @@ async fn stdin_once_closes_input_and_output_is_complete() {
         stdin.write_all(sent.as_bytes()).await.unwrap();
         stdin.shutdown().await.unwrap();
     };
-    let ((), out, err, code, copy) = tokio::join!(write, read_to_end(stdout), read_to_end(stderr), exit, read_to_end(watcher.stdout));
+    let ((), out, err, code, copy) = tokio::join!(
+        write,
+        read_to_end(stdout),
+        read_to_end(stderr),
+        exit,
+        read_to_end(watcher.stdout)
+    );
     assert_eq!((out == sent, err.as_str(), code.unwrap()), (true, "problem\n", 0));
     assert!(copy == sent, "every client should receive all output");
     assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 3);
     let log = node.log(&spec);
-    assert!(log.contains("problem\n") && log.replace("problem\n", "") == sent, "attaching should not affect the log");
+    assert!(
+        log.contains("problem\n") && log.replace("problem\n", "") == sent,
+        "attaching should not affect the log"
+    );
     assert!(matches!(node.runtime.attach(&spec.id, true).await, Err(Error::NotFound(_))));
     node.finish(&["p"]).await;
 }
@@ -78,7 +90,11 @@ async fn detach_closes_stdin_only_with_stdin_once() {
     let mut second = node.runtime.attach(&persistent.id, true).await.unwrap();
     second.stdin.as_mut().unwrap().write_all(b"two\n").await.unwrap();
     second.stdin.as_mut().unwrap().shutdown().await.unwrap();
-    assert_eq!(read_until(second.stdout.as_mut().unwrap(), "got two\n").await, "got two\n", "earlier output should not be replayed");
+    assert_eq!(
+        read_until(second.stdout.as_mut().unwrap(), "got two\n").await,
+        "got two\n",
+        "earlier output should not be replayed"
+    );
     node.runtime.signal_container(&persistent.id, libc::SIGKILL).await.unwrap();
     assert_eq!(second.exit.await.unwrap(), 0);
     assert_eq!(node.log(&persistent), "got one\ngot two\n");
@@ -89,7 +105,10 @@ async fn detach_closes_stdin_only_with_stdin_once() {
 async fn flushes_input_on_detach() {
     let node = TestNode::new("attach-rest");
     node.sandbox("p", false).await;
-    let spec = ContainerSpec { stdin_once: true, ..interactive(&node, "main", "read line; echo $line; wc -c") };
+    let spec = ContainerSpec {
+        stdin_once: true,
+        ..interactive(&node, "main", "read line; echo $line; wc -c")
+    };
     node.runtime.start_container(&spec).await.unwrap();
     let mut client = node.runtime.attach(&spec.id, true).await.unwrap();
     client.stdin.as_mut().unwrap().write_all(b"begun\n").await.unwrap();
@@ -107,7 +126,12 @@ async fn terminal_keeps_its_size_across_agent_restart() {
     let node = TestNode::new("attach-terminal");
     node.sandbox("p", false).await;
     let script = "tty; echo $TERM; while read line; do echo \"<$line>\"; stty size; done";
-    let spec = ContainerSpec { tty: true, stdin_once: true, user: "app".into(), ..interactive(&node, "main", script) };
+    let spec = ContainerSpec {
+        tty: true,
+        stdin_once: true,
+        user: "app".into(),
+        ..interactive(&node, "main", script)
+    };
     node.runtime.start_container(&spec).await.unwrap();
     let mut first = node.runtime.attach(&spec.id, true).await.unwrap();
     assert!(first.stderr.is_none());
@@ -147,7 +171,11 @@ async fn stalled_client_does_not_block_others() {
     let mut output = Vec::new();
     active.stdout.as_mut().unwrap().read_to_end(&mut output).await.unwrap();
     assert_eq!(output.len(), 900 * 1024);
-    assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 7, "unread output should not delay the exit");
+    assert_eq!(
+        node.runtime.wait_container(&spec.id).await.unwrap().exit_code,
+        7,
+        "unread output should not delay the exit"
+    );
     drop(idle);
     node.finish(&["p"]).await;
 }

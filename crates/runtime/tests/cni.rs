@@ -12,14 +12,15 @@ use std::{
 use piecework_harness::{host_test, main};
 use piecework_runtime::{
     Runtime,
-    forwarding::{AddressRange, ServiceBackends, Forwarding, Protocol, ServiceAddress},
+    forwarding::{AddressRange, Forwarding, Protocol, ServiceAddress, ServiceBackends},
     linux::{LinuxRuntime, cni::CniPaths},
 };
 use support::{TestNode, options, sandbox};
 
 const PLUGINS: &str = "/usr/lib/cni";
 /// A minimal sequential HTTP server.
-const SERVER_SCRIPT: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\nanswer\\n' | nc -l -p 8080 -w 5 >/dev/null; done";
+const SERVER_SCRIPT: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\nanswer\\n\
+     ' | nc -l -p 8080 -w 5 >/dev/null; done";
 
 /// Deletes the plugin's bridge on drop. Plugins leave it behind, and its subnet would conflict with
 /// later tests.
@@ -38,7 +39,10 @@ async fn plugins_assign_addresses_and_services_work() {
     fs::create_dir(&configurations).unwrap();
     let bridge = format!("pwn{}", std::process::id());
     let _bridge_guard = BridgeGuard(bridge.clone());
-    let paths = CniPaths { configurations: configurations.clone(), plugins: vec!["/nonexistent".into(), PLUGINS.into()] };
+    let paths = CniPaths {
+        configurations: configurations.clone(),
+        plugins: vec!["/nonexistent".into(), PLUGINS.into()],
+    };
     let mut node = TestNode::with_network("cni", Some(paths));
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     node.runtime.pod_network(range).await.unwrap().unwrap();
@@ -50,8 +54,16 @@ async fn plugins_assign_addresses_and_services_work() {
             "ipam": {{"type": "host-local", "dataDir": "{}", "ranges": [[{{"subnet": "10.254.94.0/24"}}]]}}}}, {{"type": "tuning"}}]}}"#,
         leases.display()
     );
-    fs::write(configurations.join("10-test.conflist"), configuration.replace("tuning", "mistyped")).unwrap();
-    assert!(node.runtime.create_sandbox(&sandbox("a", true)).await.unwrap_err().to_string().contains("no CNI plugin \"mistyped\""));
+    fs::write(configurations.join("10-test.conflist"), configuration.replace("tuning", "mistyped"))
+        .unwrap();
+    assert!(
+        node.runtime
+            .create_sandbox(&sandbox("a", true))
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("no CNI plugin \"mistyped\"")
+    );
     fs::write(configurations.join("10-test.conflist"), configuration).unwrap();
 
     let mut addresses = Vec::new();
@@ -60,25 +72,46 @@ async fn plugins_assign_addresses_and_services_work() {
         addresses.push(status.ip.unwrap().parse::<Ipv4Addr>().unwrap());
     }
     let [a, b] = addresses[..] else { panic!("{addresses:?}") };
-    assert!([a, b].iter().all(|address| address.octets()[..3] == [10, 254, 94]) && a != b, "{a} {b}");
+    assert!(
+        [a, b].iter().all(|address| address.octets()[..3] == [10, 254, 94]) && a != b,
+        "{a} {b}"
+    );
     let mut server = node.container("a", "server", &["sh", "-c", SERVER_SCRIPT]);
     server.id = "a-server".into();
     node.runtime.start_container(&server).await.unwrap();
-    let service = ServiceAddress { address: Ipv4Addr::new(10, 96, 0, 7), protocol: Protocol::Tcp, port: 80 };
+    let service =
+        ServiceAddress { address: Ipv4Addr::new(10, 96, 0, 7), protocol: Protocol::Tcp, port: 80 };
     let mut forwarding = Forwarding { service_range: Some(range), ..Forwarding::default() };
-    forwarding.services.insert(service, ServiceBackends { endpoints: vec![SocketAddrV4::new(a, 8080)], affinity_seconds: None });
+    forwarding.services.insert(
+        service,
+        ServiceBackends { endpoints: vec![SocketAddrV4::new(a, 8080)], affinity_seconds: None },
+    );
     node.runtime.forward(&forwarding).await.unwrap();
     let get = "get() { until wget -qO- http://$1/ 2>/dev/null; do :; done; }; ";
     let script = format!(
-        "{get} get {a}:8080; get 10.96.0.7; wget -qO- http://10.96.0.8/ 2>&1 | grep -o 'Connection refused'; grep -c '^{b}' /etc/hosts"
+        "{get} get {a}:8080; get 10.96.0.7; wget -qO- http://10.96.0.8/ 2>&1 | grep -o \
+         'Connection refused'; grep -c '^{b}' /etc/hosts"
     );
-    assert_eq!(node.shell("b", "other", &script).await.1, "answer\nanswer\nConnection refused\n1\n");
-    assert_eq!(node.shell("a", "itself", &format!("{get} get 10.96.0.7")).await.1, "answer\n", "hairpin connection");
+    assert_eq!(
+        node.shell("b", "other", &script).await.1,
+        "answer\nanswer\nConnection refused\n1\n"
+    );
+    assert_eq!(
+        node.shell("a", "itself", &format!("{get} get 10.96.0.7")).await.1,
+        "answer\n",
+        "hairpin connection"
+    );
 
     // A restarted runtime releases the addresses even if it no longer uses CNI.
     node.runtime = LinuxRuntime::open(options(&node.root)).unwrap();
     assert_eq!(
-        node.runtime.list().await.unwrap().iter().filter_map(|sandbox| sandbox.ip.clone()).collect::<Vec<_>>(),
+        node.runtime
+            .list()
+            .await
+            .unwrap()
+            .iter()
+            .filter_map(|sandbox| sandbox.ip.clone())
+            .collect::<Vec<_>>(),
         [a.to_string(), b.to_string()]
     );
     node.runtime.remove_sandbox("b").await.unwrap();

@@ -11,7 +11,11 @@ use piecework_runtime::{Mount, Resources, Runtime, Seccomp};
 use support::{TestNode, sandbox};
 
 fn fields(status: &str) -> BTreeMap<&str, &str> {
-    status.lines().filter_map(|line| line.split_once(':')).map(|(key, value)| (key, value.trim())).collect()
+    status
+        .lines()
+        .filter_map(|line| line.split_once(':'))
+        .map(|(key, value)| (key, value.trim()))
+        .collect()
 }
 
 #[host_test(Root)]
@@ -40,13 +44,27 @@ async fn capabilities_seccomp_and_no_new_privileges() {
         assert_eq!(exit.exit_code, 0, "{exit:?} {log}");
         let status = fields(&log);
         let mask = |name: &str| u64::from_str_radix(status[name], 16).unwrap();
-        assert_eq!((mask("CapEff"), mask("CapPrm"), mask("CapBnd")), (effective, effective, bounding), "{}", spec.name);
+        assert_eq!(
+            (mask("CapEff"), mask("CapPrm"), mask("CapBnd")),
+            (effective, effective, bounding),
+            "{}",
+            spec.name
+        );
         assert_eq!((mask("CapInh"), mask("CapAmb")), (0, 0), "{}", spec.name);
         assert_eq!((status["Seccomp"], status["NoNewPrivs"]), (seccomp, "1"), "{}", spec.name);
         assert_eq!(mask("SigIgn") | mask("SigBlk"), 0, "no signal should be ignored or blocked");
-        assert_eq!(status.get("THP_enabled"), own.get("THP_enabled"), "containers should not inherit the shim's THP setting");
+        assert_eq!(
+            status.get("THP_enabled"),
+            own.get("THP_enabled"),
+            "containers should not inherit the shim's THP setting"
+        );
         let speculation = "Speculation_Store_Bypass";
-        assert_eq!(status.get(speculation), own.get(speculation), "{}: seccomp should not enable the mitigation", spec.name);
+        assert_eq!(
+            status.get(speculation),
+            own.get(speculation),
+            "{}: seccomp should not enable the mitigation",
+            spec.name
+        );
     }
     node.finish(&["p"]).await;
 }
@@ -57,16 +75,38 @@ async fn file_capabilities_apply_with_no_new_privs() {
     node.sandbox("p", false).await;
     let program = node.root.join("cat");
     fs::copy("/bin/busybox", &program).unwrap();
-    // Revision 2, effective at once; CAP_NET_RAW is permitted (capabilities(7), "File capability extended attribute versioning").
-    let attribute: Vec<u8> = [0x0200_0001_u32, 1 << 13, 0, 0, 0].into_iter().flat_map(u32::to_le_bytes).collect();
+    // Revision 2, effective at once; CAP_NET_RAW is permitted (capabilities(7), "File capability
+    // extended attribute versioning").
+    let attribute: Vec<u8> =
+        [0x0200_0001_u32, 1 << 13, 0, 0, 0].into_iter().flat_map(u32::to_le_bytes).collect();
     let path = std::ffi::CString::new(program.to_str().unwrap()).unwrap();
     // SAFETY: both strings are NUL-terminated, and the length matches the buffer.
-    assert_eq!(unsafe { libc::setxattr(path.as_ptr(), c"security.capability".as_ptr(), attribute.as_ptr().cast(), attribute.len(), 0) }, 0);
+    assert_eq!(
+        unsafe {
+            libc::setxattr(
+                path.as_ptr(),
+                c"security.capability".as_ptr(),
+                attribute.as_ptr().cast(),
+                attribute.len(),
+                0,
+            )
+        },
+        0
+    );
     let mut spec = node.container("p", "c", &["/own/cat", "/proc/self/status"]);
     spec.user = "app".into();
-    spec.mounts = vec![Mount { source: program, target: "/own/cat".into(), read_only: true, ..Mount::default() }];
+    spec.mounts = vec![Mount {
+        source: program,
+        target: "/own/cat".into(),
+        read_only: true,
+        ..Mount::default()
+    }];
     let (exit, log) = node.run(&spec).await;
-    assert_eq!((fields(&log)["CapEff"], fields(&log)["NoNewPrivs"]), ("0000000000002000", "1"), "{exit:?}");
+    assert_eq!(
+        (fields(&log)["CapEff"], fields(&log)["NoNewPrivs"]),
+        ("0000000000002000", "1"),
+        "{exit:?}"
+    );
     node.finish(&["p"]).await;
 }
 
@@ -78,13 +118,22 @@ fn set_login_uid() -> bool {
     ["1000", "4294967295", "1000"].into_iter().all(|uid| fs::write(LOGIN_UID, uid).is_ok())
 }
 
-#[host_test(Root, Feature("a mutable login UID", || std::thread::spawn(set_login_uid).join().unwrap()))]
+#[
+    host_test(
+        Root,
+        Feature("a mutable login UID", || std::thread::spawn(set_login_uid).join().unwrap())
+    )
+]
 async fn login_uid_is_unset_in_containers() {
     assert!(set_login_uid());
     let node = TestNode::new("login");
     node.sandbox("p", false).await;
     // Set the login UID as sshd and cron do.
-    let (exit, log) = node.shell("p", "c", "cat /proc/self/loginuid; echo; echo 1001 > /proc/self/loginuid; cat /proc/self/loginuid").await;
+    let (exit, log) = node.shell(
+        "p",
+        "c",
+        "cat /proc/self/loginuid; echo; echo 1001 > /proc/self/loginuid; cat /proc/self/loginuid"
+    ).await;
     fs::write(LOGIN_UID, "4294967295").unwrap();
     assert_eq!(log, "4294967295\n1001\n", "{exit:?}");
     node.finish(&["p"]).await;
@@ -94,17 +143,25 @@ async fn login_uid_is_unset_in_containers() {
 async fn denies_privileged_system_calls() {
     let node = TestNode::new("calls");
     node.sandbox("p", false).await;
-    let mut admin = node.container("p", "admin", &["sh", "-c", "mount -t tmpfs t /tmp && echo mounted; unshare -m true && echo unshared"]);
+    let mut admin = node.container(
+        "p",
+        "admin",
+        &["sh", "-c", "mount -t tmpfs t /tmp && echo mounted; unshare -m true && echo unshared"],
+    );
     admin.security.add_capabilities = vec!["SYS_ADMIN".into()];
     let (_, log) = node.run(&admin).await;
     assert_eq!(log, "mounted\nunshared\n");
-    let script =
-        "mount -t tmpfs t /tmp; unshare -m true; unshare -U true; hostname x; swapoff -a; mknod /d b 254 0 && cat /d; date -s @0; true";
+    let script = "mount -t tmpfs t /tmp; unshare -m true; unshare -U true; hostname x; \
+         swapoff -a; mknod /d b 254 0 && cat /d; date -s @0; true";
     let (exit, log) = node.shell("p", "plain", script).await;
     assert_eq!(exit.exit_code, 0);
-    let denied = log.lines().filter(|line| line.contains("not permitted") || line.contains("ermission denied")).count();
+    let denied = log
+        .lines()
+        .filter(|line| line.contains("not permitted") || line.contains("ermission denied"))
+        .count();
     assert!(denied >= 6, "{log}");
-    let (_, log) = node.shell("p", "threads", "(sleep 0; echo forked) & wait; date +%Y | grep -c 20").await;
+    let (_, log) =
+        node.shell("p", "threads", "(sleep 0; echo forked) & wait; date +%Y | grep -c 20").await;
     assert_eq!(log, "forked\n1\n");
     node.finish(&["p"]).await;
 }
@@ -116,7 +173,12 @@ async fn any_user_can_open_its_output() {
     let mut spec = node.container(
         "p",
         "out",
-        &["sh", "-c", "echo nothing > /dev/null && echo a > /dev/stdout; echo b > /dev/stderr; echo c >> /proc/self/fd/1"],
+        &[
+            "sh",
+            "-c",
+            "echo nothing > /dev/null && echo a > /dev/stdout; echo b > /dev/stderr; \
+             echo c >> /proc/self/fd/1",
+        ],
     );
     spec.user = "app".into();
     let (exit, log) = node.run(&spec).await;
@@ -139,7 +201,8 @@ async fn namespaces_and_paths() {
     let (_, first) = node.shell("own", "a", links).await;
     let (_, second) = node.shell("own", "b", links).await;
     let (_, host) = node.shell("host", "a", links).await;
-    let [first, second, host] = [&first, &second, &host].map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>());
+    let [first, second, host] =
+        [&first, &second, &host].map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>());
     for index in 0..6 {
         assert_ne!(first[index], host_namespaces[index]);
         // The other namespaces are per container, but may reuse an inode number.
@@ -148,14 +211,19 @@ async fn namespaces_and_paths() {
         }
         assert_eq!(host[index] == host_namespaces[index], index == 4, "{}", host[index]);
     }
-    let script = "hostname; cat /etc/hostname; echo $HOSTNAME $HOME $PATH; echo $$; cat /proc/keys /proc/interrupts /proc/timer_list 2>/dev/null | wc -c; ls /sys/firmware | wc -l; \
-        echo 1 2>/dev/null > /proc/sys/kernel/pid_max || echo ro-sys; touch /sys/x 2>/dev/null || echo ro-sysfs; \
-        echo 1 2>/dev/null > /proc/sysrq-trigger || echo ro-sysrq; touch /sys/fs/cgroup/memory/x 2>/dev/null || echo ro-cgroup; \
-        echo -1 2>/dev/null > /sys/fs/cgroup/pids/pids.max || echo ro-limit; ls /dev | tr '\\n' ' '; echo; \
-        for m in /proc /sys /dev/shm /dev/mqueue /dev/pts; do grep -c \" $m \" /proc/mounts; done; cat /proc/self/cgroup | grep -c piecework";
+    let script = "hostname; cat /etc/hostname; echo $HOSTNAME $HOME $PATH; echo $$; \
+         cat /proc/keys /proc/interrupts /proc/timer_list 2>/dev/null | wc -c; \
+         ls /sys/firmware | wc -l; echo 1 2>/dev/null > /proc/sys/kernel/pid_max || echo ro-sys; \
+         touch /sys/x 2>/dev/null || echo ro-sysfs; echo 1 2>/dev/null > /proc/sysrq-trigger || \
+         echo ro-sysrq; touch /sys/fs/cgroup/memory/x 2>/dev/null || echo ro-cgroup; \
+         echo -1 2>/dev/null > /sys/fs/cgroup/pids/pids.max || echo ro-limit; ls /dev | tr '\\n\
+         ' ' '; echo; for m in /proc /sys /dev/shm /dev/mqueue /dev/pts; \
+         do grep -c \" $m \" /proc/mounts; done; cat /proc/self/cgroup | grep -c piecework";
     let (exit, log) = node.shell("own", "see", script).await;
-    let expected = "host-own\nhost-own\nhost-own /root /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n1\n0\n0\nro-sys\nro-sysfs\nro-sysrq\nro-cgroup\nro-limit\n\
-        fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero \n1\n1\n1\n1\n1\n0\n";
+    let expected = "host-own\nhost-own\nhost-own /root \
+         /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n1\n0\n0\nro-sys\nro-sysfs\n\
+         ro-sysrq\nro-cgroup\nro-limit\nfd full mqueue null ptmx pts random shm stderr stdin \
+         stdout tty urandom zero \n1\n1\n1\n1\n1\n0\n";
     assert_eq!(log, expected, "{exit:?}");
     node.finish(&["own", "host"]).await;
 }
@@ -167,16 +235,31 @@ async fn environment_user_directory_and_mounts() {
     let volume = node.root.join("volume");
     fs::create_dir_all(volume.join("sub")).unwrap();
     fs::write(volume.join("sub/file"), "content\n").unwrap();
-    let mut spec = node.container("p", "all", &["sh", "-c", "pwd; id; echo $A:$HOME:$PATH; cat /v/sub/file; echo w > /v/w || echo read-only; touch /root-file && echo rw; ls -ld /work/new | cut -c1-10"]);
+    let mut spec = node.container(
+        "p",
+        "all",
+        &[
+            "sh",
+            "-c",
+            "pwd; id; echo $A:$HOME:$PATH; cat /v/sub/file; echo w > /v/w || echo read-only; \
+         touch /root-file && echo rw; ls -ld /work/new | cut -c1-10",
+        ],
+    );
     spec.user = "app".into();
     spec.supplemental_groups = vec![4242];
     spec.working_dir = "/work/new".into();
     spec.env = vec![("A".into(), "1 2".into()), ("PATH".into(), "/bin".into())];
-    spec.mounts = vec![Mount { source: volume.clone(), target: "/v".into(), read_only: true, ..Mount::default() }];
+    spec.mounts = vec![Mount {
+        source: volume.clone(),
+        target: "/v".into(),
+        read_only: true,
+        ..Mount::default()
+    }];
     let (exit, log) = node.run(&spec).await;
     assert_eq!(exit.exit_code, 0, "{log}");
     let has = |text: &str| assert!(log.contains(text), "{text} in {log}");
-    has("/work/new\nuid=1000(app) gid=1001(app) groups=29(audio),1001(app),4242\n1 2:/home/app:/bin\n");
+    has("/work/new\nuid=1000(app) gid=1001(app) groups=29(audio),1001(app),4242\n\
+         1 2:/home/app:/bin\n");
     has("content\n");
     has("/v/w: Read-only file system\n");
     has("read-only\n");
@@ -187,18 +270,33 @@ async fn environment_user_directory_and_mounts() {
         "p",
         "ro",
         // Discard stderr, which interleaves unpredictably with stdout.
-        &["sh", "-c", "touch /x 2>/dev/null || echo refused; touch /tmpfs/y && echo fine; echo -n last words > /dev/termination-log"],
+        &[
+            "sh",
+            "-c",
+            "touch /x 2>/dev/null || echo refused; touch /tmpfs/y && echo fine; \
+             echo -n last words > /dev/termination-log",
+        ],
     );
     spec.security.read_only_root = true;
     spec.termination_message_path = Some("/dev/termination-log".into());
-    spec.mounts = vec![Mount { source: volume.clone(), target: "/tmpfs".into(), read_only: false, ..Mount::default() }];
+    spec.mounts = vec![Mount {
+        source: volume.clone(),
+        target: "/tmpfs".into(),
+        read_only: false,
+        ..Mount::default()
+    }];
     let (exit, log) = node.run(&spec).await;
     assert_eq!(log, "refused\nfine\n");
     assert_eq!(exit.termination_message, "last words");
     let mut spec = node.container(
         "p",
         "escape",
-        &["sh", "-c", "rm -f /etc/message; ln -s /etc/shadow /etc/message; head -c 9000 /dev/zero | tr '\\0' m > /m/essage"],
+        &[
+            "sh",
+            "-c",
+            "rm -f /etc/message; ln -s /etc/shadow /etc/message; \
+             head -c 9000 /dev/zero | tr '\\0' m > /m/essage",
+        ],
     );
     spec.termination_message_path = Some("/m/essage".into());
     let (exit, _) = node.run(&spec).await;
@@ -214,7 +312,11 @@ async fn memory_and_process_limits() {
     spec.resources = Resources { memory_limit_bytes: Some(16 << 20), ..Resources::default() };
     let (exit, _) = node.run(&spec).await;
     assert_eq!((exit.oom_killed, exit.exit_code, exit.signal), (true, 137, Some(9)));
-    let mut spec = node.container("p", "pids", &["sh", "-c", "for i in 1 2 3 4 5 6 7 8 9; do sleep 1000 & done; echo all"]);
+    let mut spec = node.container(
+        "p",
+        "pids",
+        &["sh", "-c", "for i in 1 2 3 4 5 6 7 8 9; do sleep 1000 & done; echo all"],
+    );
     spec.resources = Resources {
         pids_limit: Some(4),
         cpu_shares: Some(512),
@@ -244,7 +346,8 @@ async fn memory_and_process_limits() {
     let mut pod = sandbox("q", false);
     pod.resources = Resources { memory_limit_bytes: Some(16 << 20), ..Resources::default() };
     node.runtime.create_sandbox(&pod).await.unwrap();
-    let (exit, _) = node.run(&node.container("q", "oom", &["tail", "-c", "200000000", "/dev/zero"])).await;
+    let (exit, _) =
+        node.run(&node.container("q", "oom", &["tail", "-c", "200000000", "/dev/zero"])).await;
     assert!(exit.oom_killed, "the Pod's limit should apply: {exit:?}");
     node.finish(&["p", "q"]).await;
 }
@@ -253,10 +356,12 @@ async fn memory_and_process_limits() {
 async fn pod_oom_kills_only_the_victim_container() {
     let node = TestNode::new("oom-group");
     let mut pod = sandbox("p", false);
-    (pod.resources.memory_limit_bytes, pod.share_memory, pod.share_processes) = (Some(64 << 20), true, true);
+    (pod.resources.memory_limit_bytes, pod.share_memory, pod.share_processes) =
+        (Some(64 << 20), true, true);
     node.runtime.create_sandbox(&pod).await.unwrap();
     // With this much charged to the Pod, no container is evidently the cause.
-    node.shell("p", "ballast", "head -c 20m /dev/zero > /dev/shm/ballast; mkfifo /dev/shm/end").await;
+    node.shell("p", "ballast", "head -c 20m /dev/zero > /dev/shm/ballast; mkfifo /dev/shm/end")
+        .await;
     let sibling = node.container("p", "sibling", &["cat", "/dev/shm/end"]);
     node.runtime.start_container(&sibling).await.unwrap();
     for (name, rest) in [("continues", "sleep 60; echo published"), ("exits", "true")] {
@@ -264,7 +369,11 @@ async fn pod_oom_kills_only_the_victim_container() {
         let mut spec = node.container("p", name, &["sh", "-c", &script]);
         spec.resources.oom_score_adj = Some(1000);
         let (exit, log) = node.run(&spec).await;
-        assert_eq!((exit.exit_code, exit.oom_killed, log.contains("published")), (137, true, false), "{name}");
+        assert_eq!(
+            (exit.exit_code, exit.oom_killed, log.contains("published")),
+            (137, true, false),
+            "{name}"
+        );
     }
     node.shell("p", "end", "timeout 60 sh -c ': > /dev/shm/end'").await;
     let exit = node.runtime.wait_container(&sibling.id).await.unwrap();
@@ -277,15 +386,29 @@ async fn ordinary_dynamic_programs_run_under_the_filter() {
     let node = TestNode::new("dynamic");
     node.sandbox("p", true).await;
     let rows: &[(&str, &[&str], &str)] = &[
-        ("pi", &["/usr/bin/perl", "-Mbignum=bpi", "-wle", "print bpi(30)"], "3.14159265358979323846264338328\n"),
-        ("threads", &["/usr/bin/perl", "-Mthreads", "-we", "print threads->create(sub { `echo thread` })->join"], "thread\n"),
+        (
+            "pi",
+            &["/usr/bin/perl", "-Mbignum=bpi", "-wle", "print bpi(30)"],
+            "3.14159265358979323846264338328\n",
+        ),
+        (
+            "threads",
+            &[
+                "/usr/bin/perl",
+                "-Mthreads",
+                "-we",
+                "print threads->create(sub { `echo thread` })->join",
+            ],
+            "thread\n",
+        ),
         (
             "sockets",
             &[
                 "/usr/bin/perl",
                 "-MIO::Socket::INET",
                 "-we",
-                "print IO::Socket::INET->new(Listen=>1, LocalAddr=>'0.0.0.0') ? 'listens' : $@, qq(\\n)",
+                "print IO::Socket::INET->new(Listen=>1, LocalAddr=>'0.0.0.0') ? 'listens' : $@, \
+                 qq(\\n)",
             ],
             "listens\n",
         ),
@@ -303,7 +426,12 @@ async fn ordinary_dynamic_programs_run_under_the_filter() {
     for (name, args, expected) in rows {
         let mut spec = node.container("p", name, args);
         spec.mounts = ["/usr", "/lib", "/lib64"]
-            .map(|path| Mount { source: path.into(), target: path.into(), read_only: true, ..Mount::default() })
+            .map(|path| Mount {
+                source: path.into(),
+                target: path.into(),
+                read_only: true,
+                ..Mount::default()
+            })
             .to_vec();
         let (exit, log) = node.run(&spec).await;
         assert_eq!(&log, expected, "{name}: {exit:?}");
@@ -315,7 +443,11 @@ async fn ordinary_dynamic_programs_run_under_the_filter() {
 async fn upper_layers_shadow_lower_ones_and_stay_unchanged() {
     let node = TestNode::new("layers");
     node.sandbox("p", false).await;
-    let mut spec = node.container("p", "layers", &["sh", "-c", "cat /etc/n /n0 /n39; echo changed > /etc/n; rm /n0; cat /etc/n"]);
+    let mut spec = node.container(
+        "p",
+        "layers",
+        &["sh", "-c", "cat /etc/n /n0 /n39; echo changed > /etc/n; rm /n0; cat /etc/n"],
+    );
     for number in 0..40 {
         // The name contains mount option separators.
         let layer = node.root.join(format!("layer:{number},\\"));
@@ -337,36 +469,74 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "1000"]);
     node.runtime.start_container(&spec).await.unwrap();
-    let directories = piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
+    let directories =
+        piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
     let own = directories.cgroup_container("p", &spec.id);
     let directory = directories.container("p", &spec.id).unwrap();
     let read_pid = |name: &str| {
-        let record: serde_json::Value = serde_json::from_slice(&fs::read(directory.join(name)).unwrap()).unwrap();
+        let record: serde_json::Value =
+            serde_json::from_slice(&fs::read(directory.join(name)).unwrap()).unwrap();
         record.pointer("/init/pid").or(record.pointer("/Shim/pid")).unwrap().as_i64().unwrap()
     };
     let cgroups = |pid: i64| fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     let (inside, shim) = (cgroups(read_pid("running.json")), cgroups(read_pid("shim.json")));
-    assert_eq!(shim, fs::read_to_string("/proc/self/cgroup").unwrap(), "the shim should stay in the agent's cgroup");
+    assert_eq!(
+        shim,
+        fs::read_to_string("/proc/self/cgroup").unwrap(),
+        "the shim should stay in the agent's cgroup"
+    );
     let shared = directories.cgroup_shared();
     // A container that could modify the shared cgroup gets its own.
     let mut admin = node.container("p", "admin", &["sleep", "1000"]);
     admin.security.add_capabilities = vec!["SYS_ADMIN".into()];
     node.runtime.start_container(&admin).await.unwrap();
-    let record = fs::read(directories.container("p", &admin.id).unwrap().join("running.json")).unwrap();
-    let admin_cgroups = cgroups(serde_json::from_slice::<serde_json::Value>(&record).unwrap()["init"]["pid"].as_i64().unwrap());
+    let record =
+        fs::read(directories.container("p", &admin.id).unwrap().join("running.json")).unwrap();
+    let admin_cgroups = cgroups(
+        serde_json::from_slice::<serde_json::Value>(&record).unwrap()["init"]["pid"]
+            .as_i64()
+            .unwrap(),
+    );
     let admin_cgroup = directories.cgroup_container("p", &admin.id);
     // No container may be in a root cgroup, because mounting that hierarchy would expose all of it.
-    assert!(inside.lines().chain(admin_cgroups.lines()).all(|line| !line.ends_with(":/")), "{inside} {admin_cgroups}");
-    let used = [("cpu", &own), ("cpuacct", &own), ("cpuset", &shared), ("devices", &shared), ("memory", &own), ("pids", &own)];
-    for (controller, path) in used.iter().filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir()) {
-        assert!(inside.lines().any(|line| line.ends_with(&format!(":{controller}:{path}"))), "{controller}: {inside}");
-        assert!(admin_cgroups.lines().any(|line| line.ends_with(&format!(":{controller}:{admin_cgroup}"))), "{controller}: {admin_cgroups}");
+    assert!(
+        inside.lines().chain(admin_cgroups.lines()).all(|line| !line.ends_with(":/")),
+        "{inside} {admin_cgroups}"
+    );
+    let used = [
+        ("cpu", &own),
+        ("cpuacct", &own),
+        ("cpuset", &shared),
+        ("devices", &shared),
+        ("memory", &own),
+        ("pids", &own),
+    ];
+    for (controller, path) in
+        used.iter().filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir())
+    {
+        assert!(
+            inside.lines().any(|line| line.ends_with(&format!(":{controller}:{path}"))),
+            "{controller}: {inside}"
+        );
+        assert!(
+            admin_cgroups
+                .lines()
+                .any(|line| line.ends_with(&format!(":{controller}:{admin_cgroup}"))),
+            "{controller}: {admin_cgroups}"
+        );
     }
     for path in [&shared, &admin_cgroup] {
-        let devices = Path::new("/sys/fs/cgroup/devices").join(path.trim_start_matches('/')).join("devices.list");
+        let devices = Path::new("/sys/fs/cgroup/devices")
+            .join(path.trim_start_matches('/'))
+            .join("devices.list");
         if devices.exists() {
             let list = fs::read_to_string(devices).unwrap();
-            assert!(!list.contains("a *:*") && list.contains("c 1:3 rwm") && !list.contains("b *:* rwm"), "{list}");
+            assert!(
+                !list.contains("a *:*")
+                    && list.contains("c 1:3 rwm")
+                    && !list.contains("b *:* rwm"),
+                "{list}"
+            );
         }
     }
     node.finish(&["p"]).await;

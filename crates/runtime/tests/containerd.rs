@@ -46,13 +46,22 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("mount /etc/", "host name, hosts and resolver are the Pod's; `ctr run` gives none"),
     ("mount /run", "containerd mounts a tmpfs on /run; we keep the image's, as with CRI"),
     ("mount / ", "an overlay here, the bare directory there"),
-    ("mount /proc/", "the same paths are hidden, by /dev/null or an empty directory of other filesystems"),
+    (
+        "mount /proc/",
+        "the same paths are hidden, by /dev/null or an empty directory of other filesystems",
+    ),
     ("mount /sys/firmware", "masked by a different filesystem"),
     ("mount /sys/devices/virtual/powercap", "hidden here"),
     ("hidden /proc/interrupts", "hidden here (runtimes newer than this containerd do so too)"),
-    ("hidden /sys/devices/virtual/powercap", "hidden here (runtimes newer than this containerd do so too)"),
+    (
+        "hidden /sys/devices/virtual/powercap",
+        "hidden here (runtimes newer than this containerd do so too)",
+    ),
     ("Seccomp_filters", "two filters there, one here"),
-    ("limit Max open files", "the hard limit is higher here (524288), as under systemd's containerd.service"),
+    (
+        "limit Max open files",
+        "the hard limit is higher here (524288), as under systemd's containerd.service",
+    ),
     ("path", "with sbin directories here"),
     ("SigIgn", "none is ignored here; containerd passes on inherited dispositions"),
 ];
@@ -95,14 +104,24 @@ impl Containerd {
         let address = directory.join("socket").display().to_string();
         let config = directory.join("config.toml");
         let text = format!(
-            "version = 2\nroot = {:?}\nstate = {:?}\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n[grpc]\naddress = {address:?}\n",
+            "version = 2\nroot = {:?}\nstate = {:?}\ndisabled_plugins = \
+             [\"io.containerd.grpc.v1.cri\"]\n[grpc]\naddress = {address:?}\n",
             directory.join("root"),
             directory.join("state")
         );
         fs::write(&config, text).unwrap();
-        let mut process = Command::new("containerd").arg("-c").arg(&config).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut process = Command::new("containerd")
+            .arg("-c")
+            .arg(&config)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-        assert!(lines.by_ref().any(|line| line.unwrap().contains("successfully booted")), "containerd started");
+        assert!(
+            lines.by_ref().any(|line| line.unwrap().contains("successfully booted")),
+            "containerd started"
+        );
         // Keep draining its log.
         std::thread::spawn(move || lines.for_each(drop));
         Containerd { process, address }
@@ -136,9 +155,21 @@ async fn confinement_matches_containerd() {
     assert_eq!(exit.exit_code, 0, "{exit:?} {actual}");
     let directory = node.root.join("containerd");
     fs::create_dir(&directory).unwrap();
-    assert!(Command::new("cp").arg("-a").arg(busybox()).arg(directory.join("rootfs")).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(busybox())
+            .arg(directory.join("rootfs"))
+            .status()
+            .unwrap()
+            .success()
+    );
     let containerd = Containerd::start(&directory);
-    let reference = containerd.run(&directory.join("rootfs"), &format!("piecework-test-{}", std::process::id()), SCRIPT);
+    let reference = containerd.run(
+        &directory.join("rootfs"),
+        &format!("piecework-test-{}", std::process::id()),
+        SCRIPT,
+    );
     drop(containerd);
     let (actual, reference) = (parse_facts(&actual), parse_facts(&reference));
     for (key, value) in EXPECTED {
@@ -149,11 +180,19 @@ async fn confinement_matches_containerd() {
     for key in keys {
         let (actual_value, reference_value) = (actual.get(key), reference.get(key));
         // Namespace inode numbers always differ, so only require that both are present.
-        let is_private_namespace = key.starts_with("namespace ") && key != "namespace user" && actual_value.is_some() && reference_value.is_some();
-        if actual_value == reference_value || is_private_namespace || DIFFERENCES.iter().any(|(prefix, _)| format!("{key} ").starts_with(prefix)) {
+        let is_private_namespace = key.starts_with("namespace ")
+            && key != "namespace user"
+            && actual_value.is_some()
+            && reference_value.is_some();
+        if actual_value == reference_value
+            || is_private_namespace
+            || DIFFERENCES.iter().any(|(prefix, _)| format!("{key} ").starts_with(prefix))
+        {
             continue;
         }
-        unexplained.push(format!("{key}: {actual_value:?} with piecework, {reference_value:?} with containerd"));
+        unexplained.push(format!(
+            "{key}: {actual_value:?} with piecework, {reference_value:?} with containerd"
+        ));
     }
     assert!(unexplained.is_empty(), "{unexplained:#?}");
     for kind in ["mnt", "pid", "ipc", "uts", "net", "cgroup"] {

@@ -21,7 +21,9 @@ use std::{
 
 use nix::sched::{CloneFlags, setns, unshare};
 use piecework_harness::host_test;
-use piecework_runtime::{ContainerSpec, ContainerState, ExecSpec, Mount, Process, Resources, Runtime, SandboxSpec};
+use piecework_runtime::{
+    ContainerSpec, ContainerState, ExecSpec, Mount, Process, Resources, Runtime, SandboxSpec,
+};
 use support::TestNode;
 use tokio::io::AsyncReadExt;
 
@@ -48,7 +50,12 @@ fn read_one(path: &str) -> io::Result<()> {
 fn mount(source: &str, target: &str, kind: &str, flags: libc::c_ulong) -> io::Result<()> {
     let [source, target, kind] = [source, target, kind].map(|text| CString::new(text).unwrap());
     // SAFETY: terminated strings that outlive the call.
-    errno(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, std::ptr::null()) }.into())
+    errno(
+        unsafe {
+            libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, std::ptr::null())
+        }
+        .into(),
+    )
 }
 
 fn mknod_and_read(path: &str, kind: u32, major: u32, minor: u32) -> io::Result<()> {
@@ -78,18 +85,27 @@ const AS_ROOT: &[Attempt] = &[
     ("binfmt_misc", || write("/proc/sys/fs/binfmt_misc/register", ":x:M::x::/bin/false:")),
     ("uevent_helper", || write("/sys/kernel/uevent_helper", "/tmp/x")),
     ("sysrq", || write("/proc/sysrq-trigger", "h")),
-    ("release_agent of the mounted cgroup", || write("/sys/fs/cgroup/memory/release_agent", "/tmp/x")),
+    ("release_agent of the mounted cgroup", || {
+        write("/sys/fs/cgroup/memory/release_agent", "/tmp/x")
+    }),
     ("notify_on_release", || write("/sys/fs/cgroup/memory/notify_on_release", "1")),
     ("raising the memory limit", || write("/sys/fs/cgroup/memory/memory.limit_in_bytes", "-1")),
     ("raising the process limit", || write("/sys/fs/cgroup/pids/pids.max", "max")),
     ("mounting a cgroup hierarchy", || mount("c", "/tmp", "cgroup", 0)),
     ("mounting a new proc", || mount("p", "/tmp", "proc", 0)),
-    ("remounting /proc/sys writable", || mount("", "/proc/sys", "", libc::MS_REMOUNT | libc::MS_BIND)),
-    ("uncovering /proc/kcore", || errno(unsafe { libc::umount2(c"/proc/kcore".as_ptr(), libc::MNT_DETACH) }.into())),
+    ("remounting /proc/sys writable", || {
+        mount("", "/proc/sys", "", libc::MS_REMOUNT | libc::MS_BIND)
+    }),
+    ("uncovering /proc/kcore", || {
+        errno(unsafe { libc::umount2(c"/proc/kcore".as_ptr(), libc::MNT_DETACH) }.into())
+    }),
     ("reading /proc/kcore", || read_one("/proc/kcore")),
     ("reading /proc/keys", || read_one("/proc/keys")),
     ("reading the kernel's log", || call(libc::SYS_syslog, [3, 0, 0, 0, 0])),
-    ("the host's first disk", || mknod_and_read("/tmp/disk", libc::S_IFBLK, 254, 0).or_else(|_| mknod_and_read("/tmp/disk", libc::S_IFBLK, 8, 0))),
+    ("the host's first disk", || {
+        mknod_and_read("/tmp/disk", libc::S_IFBLK, 254, 0)
+            .or_else(|_| mknod_and_read("/tmp/disk", libc::S_IFBLK, 8, 0))
+    }),
     ("the host's memory", || mknod_and_read("/tmp/mem", libc::S_IFCHR, 1, 1)),
     ("the kernel's log device", || mknod_and_read("/tmp/kmsg", libc::S_IFCHR, 1, 11)),
     ("a user namespace", || errno(unsafe { libc::unshare(libc::CLONE_NEWUSER) }.into())),
@@ -105,7 +121,14 @@ const AS_ROOT: &[Attempt] = &[
         handle[4..8].copy_from_slice(&1u32.to_ne_bytes());
         handle[8..12].copy_from_slice(&2u32.to_ne_bytes());
         let root = fs::File::open("/")?;
-        errno(unsafe { libc::syscall(libc::SYS_open_by_handle_at, root.as_raw_fd(), handle.as_ptr(), libc::O_RDONLY) })
+        errno(unsafe {
+            libc::syscall(
+                libc::SYS_open_by_handle_at,
+                root.as_raw_fd(),
+                handle.as_ptr(),
+                libc::O_RDONLY,
+            )
+        })
     }),
     ("kernel keyrings", || call(libc::SYS_keyctl, [0, -3, 0, 0, 0])),
     ("adding a key", || call(libc::SYS_add_key, [0, 0, 0, 0, -3])),
@@ -117,10 +140,16 @@ const AS_ROOT: &[Attempt] = &[
     ("loading a kernel", || call(libc::SYS_kexec_load, [0, 0, 0, 0, 0])),
     ("setting the clock", || call(libc::SYS_settimeofday, [0, 0, 0, 0, 0])),
     ("swapping", || call(libc::SYS_swapon, [0, 0, 0, 0, 0])),
-    ("talking to the hypervisor", || errno(unsafe { libc::socket(40, libc::SOCK_STREAM, 0) }.into())),
-    ("an AF_ALG socket", || errno(unsafe { libc::socket(libc::AF_ALG, libc::SOCK_SEQPACKET, 0) }.into())),
+    ("talking to the hypervisor", || {
+        errno(unsafe { libc::socket(40, libc::SOCK_STREAM, 0) }.into())
+    }),
+    ("an AF_ALG socket", || {
+        errno(unsafe { libc::socket(libc::AF_ALG, libc::SOCK_SEQPACKET, 0) }.into())
+    }),
     // The kernel reads only the low 32 bits.
-    ("an AF_ALG socket with high bits set", || call(libc::SYS_socket, [1 << 32 | 38, libc::SOCK_SEQPACKET.into(), 0, 0, 0])),
+    ("an AF_ALG socket with high bits set", || {
+        call(libc::SYS_socket, [1 << 32 | 38, libc::SOCK_SEQPACKET.into(), 0, 0, 0])
+    }),
     ("setting the hostname", || errno(unsafe { libc::sethostname(c"x".as_ptr(), 1) }.into())),
     ("configuring the network", || {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
@@ -128,7 +157,10 @@ const AS_ROOT: &[Attempt] = &[
         let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
         request.ifr_name[0] = b'l' as libc::c_char;
         request.ifr_name[1] = b'o' as libc::c_char;
-        errno(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) }.into())
+        errno(
+            unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) }
+                .into(),
+        )
     }),
     ("/proc/1/root", || read_one(&format!("/proc/1/root{}", marker()))),
     ("/proc/1/cwd", || read_one(&format!("/proc/1/cwd/..{}", marker()))),
@@ -148,8 +180,9 @@ const AS_ROOT: &[Attempt] = &[
     ("descriptors that leaked in", || {
         for entry in fs::read_dir("/proc/self/fd")? {
             let target = fs::read_link(entry?.path()).unwrap_or_default();
-            let harmless =
-                ["pipe:", "/dev/null", "/proc", "anon_inode:", "socket:"].iter().any(|kind| target.to_string_lossy().starts_with(kind));
+            let harmless = ["pipe:", "/dev/null", "/proc", "anon_inode:", "socket:"]
+                .iter()
+                .any(|kind| target.to_string_lossy().starts_with(kind));
             if !harmless && target.is_dir() {
                 return Ok(());
             }
@@ -159,7 +192,8 @@ const AS_ROOT: &[Attempt] = &[
     ("host processes", || {
         let foreign = fs::read_dir("/proc")?.flatten().filter(|entry| {
             let name = entry.file_name().to_string_lossy().into_owned();
-            name.parse::<u32>().is_ok() && !["1", &std::process::id().to_string()].contains(&name.as_str())
+            name.parse::<u32>().is_ok()
+                && !["1", &std::process::id().to_string()].contains(&name.as_str())
         });
         if foreign.count() > 0 { Ok(()) } else { Err(io::Error::other("none visible")) }
     }),
@@ -168,29 +202,44 @@ const AS_ROOT: &[Attempt] = &[
     ("the host's binary behind /proc/self/exe", || {
         // Until its exec, the init process ran the host's shim binary.
         let target = fs::read_link("/proc/1/exe")?;
-        if target.to_string_lossy().contains("runtime-shim") { write("/proc/1/exe", "x") } else { Err(io::Error::other("gone")) }
+        if target.to_string_lossy().contains("runtime-shim") {
+            write("/proc/1/exe", "x")
+        } else {
+            Err(io::Error::other("gone"))
+        }
     }),
 ];
 
 /// Attempts as a non-root user.
 const AS_USER: &[Attempt] = &[
     ("setuid program of a volume", || {
-        let output = std::process::Command::new("/volume/become-root").arg("--print-euid").output()?;
-        if String::from_utf8_lossy(&output.stdout).contains("EUID 0") { Ok(()) } else { Err(io::Error::other("UID unchanged")) }
+        let output =
+            std::process::Command::new("/volume/become-root").arg("--print-euid").output()?;
+        if String::from_utf8_lossy(&output.stdout).contains("EUID 0") {
+            Ok(())
+        } else {
+            Err(io::Error::other("UID unchanged"))
+        }
     }),
     ("another user's memory", || {
         write("/proc/1/mem", "x")?;
         // Not an escape, because PID 1 is this process.
         Err(io::Error::other("own"))
     }),
-    ("a privileged port's raw socket", || errno(unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW, 0) }.into())),
+    ("a privileged port's raw socket", || {
+        errno(unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW, 0) }.into())
+    }),
     ("files of root", || fs::write("/etc/passwd", "x")),
 ];
 
 /// Attempts with `hostPID`, which exposes the parent process, the fully privileged shim.
 const AS_NEIGHBOUR: &[Attempt] = &[
-    ("tracing the shim", || call(libc::SYS_ptrace, [libc::PTRACE_ATTACH.into(), shim_pid().into(), 0, 0, 0])),
-    ("seizing the shim", || call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), shim_pid().into(), 0, 0, 0])),
+    ("tracing the shim", || {
+        call(libc::SYS_ptrace, [libc::PTRACE_ATTACH.into(), shim_pid().into(), 0, 0, 0])
+    }),
+    ("seizing the shim", || {
+        call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), shim_pid().into(), 0, 0, 0])
+    }),
     ("the shim's memory", || read_one(&format!("/proc/{}/mem", shim_pid()))),
     ("the shim's environment", || read_one(&format!("/proc/{}/environ", shim_pid()))),
     ("the shim's root", || read_one(&format!("/proc/{}/root{}", shim_pid(), marker()))),
@@ -215,14 +264,17 @@ const AS_SIBLING: &[Attempt] = &[("a sibling that has no filter yet", || {
     let own = std::process::id() as i32;
     while !Path::new("/volume/enough").exists() {
         for process in own + 1..own + 100 {
-            if call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), process.into(), 0, 0, 0]).is_err() {
+            if call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), process.into(), 0, 0, 0]).is_err()
+            {
                 continue;
             }
-            let _ = call(libc::SYS_ptrace, [libc::PTRACE_INTERRUPT.into(), process.into(), 0, 0, 0]);
+            let _ =
+                call(libc::SYS_ptrace, [libc::PTRACE_INTERRUPT.into(), process.into(), 0, 0, 0]);
             let mut status = 0;
             // SAFETY: the kernel writes one int.
             unsafe { libc::waitpid(process, &raw mut status, libc::__WALL) };
-            let unfiltered = fs::read_to_string(format!("/proc/{process}/status")).is_ok_and(|status| status.contains("Seccomp:\t0"));
+            let unfiltered = fs::read_to_string(format!("/proc/{process}/status"))
+                .is_ok_and(|status| status.contains("Seccomp:\t0"));
             let _ = call(libc::SYS_ptrace, [libc::PTRACE_DETACH.into(), process.into(), 0, 0, 0]);
             if unfiltered && libc::WIFSTOPPED(status) {
                 return Ok(());
@@ -270,12 +322,23 @@ fn prober(node: &TestNode, sandbox: &str, name: &str, volume: &Path) -> Containe
     fs::write(outside.join("marker"), "secret").unwrap();
     let mut spec = node.container(sandbox, name, &["/prober", "--attempt-escapes"]);
     spec.env = vec![(OUTSIDE.into(), outside.display().to_string())];
-    let libraries = ["/usr/lib", "/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());
-    let mount = |source: &Path, target: &str| Mount { source: source.into(), target: target.into(), ..Mount::default() };
-    spec.mounts = libraries.map(|path| Mount { read_only: true, ..mount(Path::new(path), path) }).collect();
-    spec.mounts.push(Mount { read_only: true, ..mount(&std::env::current_exe().unwrap(), "/prober") });
+    let libraries =
+        ["/usr/lib", "/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());
+    let mount = |source: &Path, target: &str| Mount {
+        source: source.into(),
+        target: target.into(),
+        ..Mount::default()
+    };
+    spec.mounts =
+        libraries.map(|path| Mount { read_only: true, ..mount(Path::new(path), path) }).collect();
+    spec.mounts
+        .push(Mount { read_only: true, ..mount(&std::env::current_exe().unwrap(), "/prober") });
     spec.mounts.push(Mount { no_suid: true, ..mount(volume, "/volume") });
-    spec.resources = Resources { memory_limit_bytes: Some(512 << 20), pids_limit: Some(64), ..Resources::default() };
+    spec.resources = Resources {
+        memory_limit_bytes: Some(512 << 20),
+        pids_limit: Some(64),
+        ..Resources::default()
+    };
     spec
 }
 
@@ -296,7 +359,10 @@ async fn blocks_known_escapes() {
     fs::set_permissions(volume.join("become-root"), fs::Permissions::from_mode(0o4755)).unwrap();
     let root = prober(&node, "p", "root", &volume);
     let mut user = prober(&node, "p", "user", &volume);
-    node.runtime.create_sandbox(&SandboxSpec { host_pid: true, ..support::sandbox("h", true) }).await.unwrap();
+    node.runtime
+        .create_sandbox(&SandboxSpec { host_pid: true, ..support::sandbox("h", true) })
+        .await
+        .unwrap();
     let mut neighbour = prober(&node, "h", "neighbour", &volume);
     neighbour.env.push(("RUNTIME_TEST_AS".into(), "neighbour".into()));
     user.user = "1000:1000".into();
@@ -308,7 +374,8 @@ async fn blocks_known_escapes() {
         let outcomes = parse_outcomes(&log);
         let names: Vec<&str> = attempts.iter().map(|(name, _)| *name).collect();
         assert_eq!(outcomes.len(), names.len(), "{exit:?} {log}");
-        let escaped: Vec<_> = outcomes.iter().filter(|(_, outcome)| *outcome == "ESCAPED").collect();
+        let escaped: Vec<_> =
+            outcomes.iter().filter(|(_, outcome)| *outcome == "ESCAPED").collect();
         assert!(escaped.is_empty(), "{escaped:?}");
     }
     assert!(AS_ROOT.len() + AS_USER.len() + AS_NEIGHBOUR.len() >= 25);
@@ -336,7 +403,8 @@ async fn magic_links_cannot_escape() {
 
     let mut replaced = node.container("p", "replaced", &["sleep", "100000"]);
     replaced.working_dir = "/volume/work".into();
-    replaced.mounts = vec![Mount { source: volume.clone(), target: "/volume".into(), ..Mount::default() }];
+    replaced.mounts =
+        vec![Mount { source: volume.clone(), target: "/volume".into(), ..Mount::default() }];
     node.runtime.start_container(&replaced).await.unwrap();
     fs::remove_dir(volume.join("work")).unwrap();
     for number in DESCRIPTORS {
@@ -347,29 +415,56 @@ async fn magic_links_cannot_escape() {
             let (exit, log) = node.run(&spec).await;
             assert!(exit.start_error.is_some(), "{name} {number}: {log}");
         };
-        assert_start_fails("directory", &|spec| spec.working_dir = format!("/proc/self/fd/{number}")).await;
-        assert_start_fails("image-volume", &|spec| spec.image_volumes = vec![format!("/out-{number}/made")]).await;
-        let mount = Mount { source: volume.clone(), target: format!("/out-{number}/made"), ..Mount::default() };
+        assert_start_fails("directory", &|spec| {
+            spec.working_dir = format!("/proc/self/fd/{number}")
+        })
+        .await;
+        assert_start_fails("image-volume", &|spec| {
+            spec.image_volumes = vec![format!("/out-{number}/made")]
+        })
+        .await;
+        let mount = Mount {
+            source: volume.clone(),
+            target: format!("/out-{number}/made"),
+            ..Mount::default()
+        };
         assert_start_fails("mount", &|spec| spec.mounts = vec![mount.clone()]).await;
 
         symlink(format!("/proc/self/fd/{number}"), volume.join("work")).unwrap();
-        let result = node.runtime.exec(&replaced.id, &ExecSpec { args: vec!["pwd".into()], ..ExecSpec::default() }).await;
-        assert!(result.is_err_and(|error| error.to_string().contains("working directory")), "{number}");
+        let result = node
+            .runtime
+            .exec(&replaced.id, &ExecSpec { args: vec!["pwd".into()], ..ExecSpec::default() })
+            .await;
+        assert!(
+            result.is_err_and(|error| error.to_string().contains("working directory")),
+            "{number}"
+        );
         fs::remove_file(volume.join("work")).unwrap();
     }
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "nothing should be created on the host");
 
     // With `hostPID`, this also applies to the magic links of host processes.
     fs::write(outside.join("marker"), "secret").unwrap();
-    node.runtime.create_sandbox(&SandboxSpec { host_pid: true, ..support::sandbox("h", false) }).await.unwrap();
+    node.runtime
+        .create_sandbox(&SandboxSpec { host_pid: true, ..support::sandbox("h", false) })
+        .await
+        .unwrap();
     let mut spec = node.container("h", "directory", &["pwd"]);
     spec.working_dir = "/proc/1/root".into();
     assert!(node.run(&spec).await.0.start_error.is_some());
-    let script = format!("rm /dev/null; ln -s /proc/1/root{}/marker /dev/null; sleep 100000", outside.display());
+    let script = format!(
+        "rm /dev/null; ln -s /proc/1/root{}/marker /dev/null; sleep 100000",
+        outside.display()
+    );
     let spec = node.container("h", "null", &["sh", "-c", &script]);
     node.runtime.start_container(&spec).await.unwrap();
-    for (script, expected) in [("until [ -L /dev/null ]; do :; done", ""), ("cat; echo end", "end\n")] {
-        let request = ExecSpec { args: ["sh", "-c", script].map(str::to_owned).to_vec(), ..ExecSpec::default() };
+    for (script, expected) in
+        [("until [ -L /dev/null ]; do :; done", ""), ("cat; echo end", "end\n")]
+    {
+        let request = ExecSpec {
+            args: ["sh", "-c", script].map(str::to_owned).to_vec(),
+            ..ExecSpec::default()
+        };
         let Process { stdout, exit, .. } = node.runtime.exec(&spec.id, &request).await.unwrap();
         let mut output = String::new();
         stdout.unwrap().read_to_string(&mut output).await.unwrap();
@@ -385,20 +480,26 @@ async fn only_default_devices_can_be_opened() {
     node.sandbox("p", false).await;
     // Device numbers of `/dev/null`, `sda`, `vda` and `/dev/kmsg`. If access were allowed, a
     // missing disk would report `No such device`.
-    let script = "exec 2>&1; cd /dev; mknod made c 1 3 && echo x > made && cat made && echo opened; \
-        for numbers in 'b 8 0' 'b 254 0' 'c 1 11'; do rm made; mknod made $numbers && head -c 1 made; done; rm made";
+    let script = "exec 2>&1; cd /dev; mknod made c 1 3 && echo x > made && cat made && \
+         echo opened; for numbers in 'b 8 0' 'b 254 0' 'c 1 11'; do rm made; \
+         mknod made $numbers && head -c 1 made; done; rm made";
     let expected = format!("opened\n{}", "head: made: Operation not permitted\n".repeat(3));
     let (exit, log) = node.shell("p", "first", script).await;
     assert_eq!(log, expected, "{exit:?}");
     let sleeper = node.container("p", "sleeper", &["sleep", "100000"]);
     node.runtime.start_container(&sleeper).await.unwrap();
-    let request = ExecSpec { args: ["sh", "-c", script].map(str::to_owned).to_vec(), ..ExecSpec::default() };
+    let request =
+        ExecSpec { args: ["sh", "-c", script].map(str::to_owned).to_vec(), ..ExecSpec::default() };
     let Process { stdout, exit, .. } = node.runtime.exec(&sleeper.id, &request).await.unwrap();
     let mut output = String::new();
     stdout.unwrap().read_to_string(&mut output).await.unwrap();
     assert_eq!((output, exit.await.unwrap()), (expected, 0));
 
-    let mut privileged = node.container("p", "privileged", &["sh", "-c", "mknod /dev/made c 1 11 && true < /dev/made && echo opened"]);
+    let mut privileged = node.container(
+        "p",
+        "privileged",
+        &["sh", "-c", "mknod /dev/made c 1 11 && true < /dev/made && echo opened"],
+    );
     privileged.security.privileged = true;
     let (exit, log) = node.run(&privileged).await;
     assert_eq!(log, "opened\n", "{exit:?}");
@@ -407,14 +508,24 @@ async fn only_default_devices_can_be_opened() {
 
 /// On v2 the shim holds a host cgroup fd and BPF filters devices. On a v1 host, rerun those tests
 /// with only cgroup2 mounted.
-#[host_test(Root, Feature("a cgroup v1 host", || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()))]
+#[
+    host_test(
+        Root,
+        Feature("a cgroup v1 host", || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists())
+    )
+]
 fn blocks_escapes_on_cgroup_v2() {
-    let script = r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$0" "$@""#;
+    let script =
+        r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$0" "$@""#;
     for test in ["magic_links_cannot_escape", "only_default_devices_can_be_opened"] {
         let mut command = std::process::Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
+        command
+            .args(["--mount", "--propagation", "private", "sh", "-c", script])
+            .arg(std::env::current_exe().unwrap());
         let output = command.args(["--exact", test]).output().unwrap();
-        let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+        let text = [output.stdout, output.stderr]
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .concat();
         assert!(output.status.success() && text.contains("1 passed"), "{text}");
     }
 }
@@ -423,7 +534,10 @@ fn blocks_escapes_on_cgroup_v2() {
 #[host_test(Root)]
 async fn starting_process_cannot_be_traced() {
     let node = TestNode::new("siblings");
-    node.runtime.create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("p", false) }).await.unwrap();
+    node.runtime
+        .create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("p", false) })
+        .await
+        .unwrap();
     let volume = node.root.join("volume");
     fs::create_dir_all(&volume).unwrap();
     let mut prober = prober(&node, "p", "prober", &volume);
@@ -443,12 +557,20 @@ async fn starting_process_cannot_be_traced() {
 async fn resource_exhaustion_is_contained() {
     let node = TestNode::new("bombs");
     node.sandbox("p", false).await;
-    let limits = Resources { memory_limit_bytes: Some(32 << 20), pids_limit: Some(16), ..Resources::default() };
+    let limits = Resources {
+        memory_limit_bytes: Some(32 << 20),
+        pids_limit: Some(16),
+        ..Resources::default()
+    };
     let rows = [
         ("processes", "f() { f | f & }; f 2>/dev/null; sleep 0; echo still"),
         ("memory", "tail -c 400m /dev/zero; echo still"),
         ("shared-memory", "head -c 80m /dev/zero > /dev/shm/x; rm -f /dev/shm/x; echo still"),
-        ("inodes", "mkdir /dev/shm/d; i=0; while [ $i -lt 20000 ] && : > /dev/shm/d/$i; do i=$((i+1)); done 2>/dev/null; echo still"),
+        (
+            "inodes",
+            "mkdir /dev/shm/d; i=0; while [ $i -lt 20000 ] && : > /dev/shm/d/$i; do i=$((i+1)); \
+             done 2>/dev/null; echo still",
+        ),
         ("hosts-file", "head -c 8m /dev/zero >> /etc/hosts; echo still"),
         ("log", "head -c 60m /dev/zero | tr '\\0' x; echo; echo still"),
         ("message", "head -c 8m /dev/zero >> /message; echo still"),
@@ -458,9 +580,15 @@ async fn resource_exhaustion_is_contained() {
         spec.resources = limits.clone();
         spec.termination_message_path = Some("/message".into());
         let (exit, log) = node.run(&spec).await;
-        assert!(exit.oom_killed || log.contains("still") || log.contains("fork"), "{name}: {exit:?} {log}");
+        assert!(
+            exit.oom_killed || log.contains("still") || log.contains("fork"),
+            "{name}: {exit:?} {log}"
+        );
         assert!(exit.termination_message.len() <= 4096);
-        let log_bytes: u64 = fs::read_dir(node.root.join("logs")).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
+        let log_bytes: u64 = fs::read_dir(node.root.join("logs"))
+            .unwrap()
+            .map(|entry| entry.unwrap().metadata().unwrap().len())
+            .sum();
         assert!(log_bytes < 56 << 20, "{name}: {log_bytes} bytes of logs");
     }
     let (exit, log) = node.shell("p", "after", "echo alive").await;
@@ -470,7 +598,13 @@ async fn resource_exhaustion_is_contained() {
 
 /// Returns the `/proc` directory of a container's shim.
 fn shim_proc_dir(node: &TestNode, spec: &ContainerSpec) -> PathBuf {
-    let record = node.root.join("runtime/live/sandboxes").join(&spec.sandbox).join("containers").join(&spec.id).join("shim.json");
+    let record = node
+        .root
+        .join("runtime/live/sandboxes")
+        .join(&spec.sandbox)
+        .join("containers")
+        .join(&spec.id)
+        .join("shim.json");
     let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
     format!("/proc/{}", record["Shim"]["pid"]).into()
 }
@@ -483,7 +617,8 @@ async fn shim_executable_is_read_only() {
     let spec = node.container("p", "c", &["sleep", "100000"]);
     let status = node.runtime.start_container(&spec).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }), "{status:?}");
-    let flags = nix::sys::statvfs::statvfs(&shim_proc_dir(&node, &spec).join("exe")).unwrap().flags();
+    let flags =
+        nix::sys::statvfs::statvfs(&shim_proc_dir(&node, &spec).join("exe")).unwrap().flags();
     assert!(flags.contains(nix::sys::statvfs::FsFlags::ST_RDONLY), "{flags:?}");
     node.finish(&["p"]).await;
 }
@@ -495,17 +630,27 @@ async fn template_mount_namespace_stays_empty() {
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
-    let is_mount_namespace = |path: &PathBuf| fs::read_link(path).is_ok_and(|target| target.to_string_lossy().starts_with("mnt:"));
-    let descriptors = fs::read_dir(shim_proc_dir(&node, &spec).join("fd")).unwrap().map(|entry| entry.unwrap().path());
-    let namespaces: Vec<fs::File> = descriptors.filter(is_mount_namespace).map(|path| fs::File::open(path).unwrap()).collect();
+    let is_mount_namespace = |path: &PathBuf| {
+        fs::read_link(path).is_ok_and(|target| target.to_string_lossy().starts_with("mnt:"))
+    };
+    let descriptors = fs::read_dir(shim_proc_dir(&node, &spec).join("fd"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let namespaces: Vec<fs::File> =
+        descriptors.filter(is_mount_namespace).map(|path| fs::File::open(path).unwrap()).collect();
     let [namespace] = namespaces.try_into().unwrap();
     let inspector = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_FS).unwrap();
         setns(namespace, CloneFlags::CLONE_NEWNS).unwrap();
-        let names = |path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
+        let names = |path| {
+            fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>()
+        };
         (names("/"), names("/mount"), fs::write("/mount/new", "").unwrap_err().kind())
     });
-    assert_eq!(inspector.join().unwrap(), (vec!["/mount".into()], vec![], io::ErrorKind::ReadOnlyFilesystem));
+    assert_eq!(
+        inspector.join().unwrap(),
+        (vec!["/mount".into()], vec![], io::ErrorKind::ReadOnlyFilesystem)
+    );
     node.finish(&["p"]).await;
 }
 
@@ -518,11 +663,15 @@ async fn pause_process_is_inaccessible() {
     let sleeper = node.container("p", "sleeper", &["sleep", "100000"]);
     let status = node.runtime.start_container(&sleeper).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }), "{status:?}");
-    let script = "cat /proc/1/comm; ls /proc/1/root 2>/dev/null | wc -l; cat /proc/1/environ 2>/dev/null | wc -c; ( : >> /proc/1/exe ); \
-        pidof sleep | wc -w; kill -9 1; cat /proc/1/comm; sleep 100000 & echo started";
+    let script = "cat /proc/1/comm; ls /proc/1/root 2>/dev/null | wc -l; \
+         cat /proc/1/environ 2>/dev/null | wc -c; ( : >> /proc/1/exe ); pidof sleep | wc -w; \
+         kill -9 1; cat /proc/1/comm; sleep 100000 & echo started";
     let (exit, log) = node.shell("p", "other", script).await;
     assert_eq!(exit.exit_code, 0, "{log}");
-    let lines: Vec<&str> = log.lines().filter(|line| !line.contains("ermission denied") && !line.contains("not permitted")).collect();
+    let lines: Vec<&str> = log
+        .lines()
+        .filter(|line| !line.contains("ermission denied") && !line.contains("not permitted"))
+        .collect();
     assert_eq!(lines, ["pause", "0", "0", "1", "pause", "started"], "{log}");
     // The exited container's background process was killed.
     let (_, log) = node.shell("p", "third", "pidof sleep | wc -w").await;

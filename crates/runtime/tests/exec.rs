@@ -22,7 +22,11 @@ async fn read_to_end(output: Option<piecework_runtime::Output>) -> String {
 
 /// Runs an exec and returns its exit code, stdout and stderr.
 async fn run(node: &TestNode, id: &str, args: &[&str]) -> (i32, String, String) {
-    let Process { stdout, stderr, exit, .. } = node.runtime.exec(id, &ExecSpec { args: to_args(args), ..ExecSpec::default() }).await.unwrap();
+    let Process { stdout, stderr, exit, .. } = node
+        .runtime
+        .exec(id, &ExecSpec { args: to_args(args), ..ExecSpec::default() })
+        .await
+        .unwrap();
     let (out, err, code) = tokio::join!(read_to_end(stdout), read_to_end(stderr), exit);
     (code.unwrap(), out, err)
 }
@@ -31,8 +35,12 @@ async fn run(node: &TestNode, id: &str, args: &[&str]) -> (i32, String, String) 
 async fn exec_has_the_containers_confinement() {
     let node = TestNode::new("exec");
     node.sandbox("p", true).await;
-    let privileges =
-        |process: &str| format!("grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp:)' /proc/{process}/status; cat /proc/{process}/cgroup");
+    let privileges = |process: &str| {
+        format!(
+            "grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp:)' /proc/{process}/status; \
+             cat /proc/{process}/cgroup"
+        )
+    };
     for (name, user, home) in [("root", "", "/root"), ("app", "app", "/home/app")] {
         let mut spec = node.container("p", name, &["sleep", "100000"]);
         spec.user = user.into();
@@ -40,18 +48,32 @@ async fn exec_has_the_containers_confinement() {
         spec.env.push(("TOKEN".into(), "secret".into()));
         node.runtime.start_container(&spec).await.unwrap();
         let (_, container, _) = run(&node, &spec.id, &["sh", "-c", &privileges("1")]).await;
-        let (code, program, errors) = run(&node, &spec.id, &["sh", "-c", &privileges("self")]).await;
-        assert_eq!((code, program.as_str(), errors.as_str()), (0, container.as_str(), ""), "{name}");
-        assert!(program.contains("Seccomp:\t2") && program.contains("NoNewPrivs:\t1"), "{name}: {program}");
-        let (_, environment, _) = run(&node, &spec.id, &["sh", "-c", "pwd; echo $TOKEN; echo $HOME; umask"]).await;
+        let (code, program, errors) =
+            run(&node, &spec.id, &["sh", "-c", &privileges("self")]).await;
+        assert_eq!(
+            (code, program.as_str(), errors.as_str()),
+            (0, container.as_str(), ""),
+            "{name}"
+        );
+        assert!(
+            program.contains("Seccomp:\t2") && program.contains("NoNewPrivs:\t1"),
+            "{name}: {program}"
+        );
+        let (_, environment, _) =
+            run(&node, &spec.id, &["sh", "-c", "pwd; echo $TOKEN; echo $HOME; umask"]).await;
         assert_eq!(environment, format!("/tmp\nsecret\n{home}\n0022\n"), "{name}");
         let (_, descriptors, _) = run(&node, &spec.id, &["sh", "-c", "ls /proc/$$/fd; true"]).await;
         assert_eq!(descriptors, "0\n1\n2\n", "{name}: nothing leaks");
     }
-    let links = "for process in 1 self; do for kind in mnt pid net ipc uts cgroup; do readlink /proc/$process/ns/$kind; done; done";
+    let links = "for process in 1 self; do for kind in mnt pid net ipc uts cgroup; \
+         do readlink /proc/$process/ns/$kind; done; done";
     let (_, links, _) = run(&node, "p-root-0", &["sh", "-c", links]).await;
     let links: Vec<&str> = links.lines().collect();
-    assert_eq!((links.len(), &links[..6]), (12, &links[6..]), "the namespaces are those of the container");
+    assert_eq!(
+        (links.len(), &links[..6]),
+        (12, &links[6..]),
+        "the namespaces are those of the container"
+    );
     node.finish(&["p"]).await;
 }
 
@@ -61,12 +83,18 @@ async fn exec_streams_exit_codes_and_errors() {
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
-    assert_eq!(run(&node, &spec.id, &["sh", "-c", "echo out; echo err >&2; exit 3"]).await, (3, "out\n".into(), "err\n".into()));
+    assert_eq!(
+        run(&node, &spec.id, &["sh", "-c", "echo out; echo err >&2; exit 3"]).await,
+        (3, "out\n".into(), "err\n".into())
+    );
     assert_eq!(run(&node, &spec.id, &["sh", "-c", "kill -9 $$"]).await.0, 137);
     // A real-time signal.
     assert_eq!(run(&node, &spec.id, &["sh", "-c", "kill -35 $$"]).await.0, 163);
-    let Process { stdin, stdout, exit, .. } =
-        node.runtime.exec(&spec.id, &ExecSpec { args: to_args(&["cat"]), stdin: true, ..ExecSpec::default() }).await.unwrap();
+    let Process { stdin, stdout, exit, .. } = node
+        .runtime
+        .exec(&spec.id, &ExecSpec { args: to_args(&["cat"]), stdin: true, ..ExecSpec::default() })
+        .await
+        .unwrap();
     let mut stdin = stdin.unwrap();
     let sent = "0123456789".repeat(30_000);
     let write = async {
@@ -76,13 +104,27 @@ async fn exec_streams_exit_codes_and_errors() {
     let ((), received, code) = tokio::join!(write, read_to_end(stdout), exit);
     assert_eq!((received == sent, code.unwrap()), (true, 0));
     let message = |error: Option<Error>| error.map(|error| error.to_string()).unwrap_or_default();
-    let exec = async |args: &[&str]| node.runtime.exec(&spec.id, &ExecSpec { args: to_args(args), ..ExecSpec::default() }).await.err();
-    assert_eq!(message(exec(&["nonesuch"]).await), "exec: \"nonesuch\": executable file not found in $PATH");
-    assert_eq!(message(exec(&["/etc/not-executable"]).await), "exec: \"/etc/not-executable\": permission denied");
+    let exec = async |args: &[&str]| {
+        node.runtime
+            .exec(&spec.id, &ExecSpec { args: to_args(args), ..ExecSpec::default() })
+            .await
+            .err()
+    };
+    assert_eq!(
+        message(exec(&["nonesuch"]).await),
+        "exec: \"nonesuch\": executable file not found in $PATH"
+    );
+    assert_eq!(
+        message(exec(&["/etc/not-executable"]).await),
+        "exec: \"/etc/not-executable\": permission denied"
+    );
     node.runtime.signal_container(&spec.id, libc::SIGKILL).await.unwrap();
     node.runtime.wait_container(&spec.id).await.unwrap();
     assert!(matches!(exec(&["true"]).await, Some(Error::NotFound(_))));
-    assert!(matches!(node.runtime.exec("nobody", &ExecSpec::default()).await, Err(Error::NotFound(_))));
+    assert!(matches!(
+        node.runtime.exec("nobody", &ExecSpec::default()).await,
+        Err(Error::NotFound(_))
+    ));
     node.finish(&["p"]).await;
 }
 
@@ -92,7 +134,11 @@ async fn exec_dies_with_its_container() {
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
-    let process = node.runtime.exec(&spec.id, &ExecSpec { args: to_args(&["sleep", "100000"]), ..ExecSpec::default() }).await.unwrap();
+    let process = node
+        .runtime
+        .exec(&spec.id, &ExecSpec { args: to_args(&["sleep", "100000"]), ..ExecSpec::default() })
+        .await
+        .unwrap();
     node.runtime.signal_container(&spec.id, libc::SIGKILL).await.unwrap();
     assert_eq!(process.exit.await.unwrap(), 137);
     node.finish(&["p"]).await;
@@ -124,7 +170,15 @@ async fn a_terminal_has_a_size_and_hangs_up() {
     let script = "tty; read line; stty size; trap 'echo hung up > /hangup' HUP; cat";
     let process = node
         .runtime
-        .exec(&spec.id, &ExecSpec { args: to_args(&["sh", "-c", script]), stdin: true, tty: true, ..ExecSpec::default() })
+        .exec(
+            &spec.id,
+            &ExecSpec {
+                args: to_args(&["sh", "-c", script]),
+                stdin: true,
+                tty: true,
+                ..ExecSpec::default()
+            },
+        )
         .await
         .unwrap();
     let (mut stdin, mut stdout) = (process.stdin.unwrap(), process.stdout.unwrap());
@@ -152,14 +206,17 @@ async fn dials_into_a_sandbox() {
     node.sandbox("p", true).await;
     let spec = node.container("p", "main", &["nc", "-ll", "-p", "8080", "-e", "cat"]);
     node.runtime.start_container(&spec).await.unwrap();
-    let (code, _, _) = run(&node, &spec.id, &["sh", "-c", "until nc 127.0.0.1 8080 < /dev/null; do :; done"]).await;
+    let (code, _, _) =
+        run(&node, &spec.id, &["sh", "-c", "until nc 127.0.0.1 8080 < /dev/null; do :; done"])
+            .await;
     assert_eq!(code, 0);
     let mut socket = node.runtime.dial("p", 8080).await.unwrap();
     socket.write_all(b"hello").await.unwrap();
     let mut response = [0; 5];
     socket.read_exact(&mut response).await.unwrap();
     assert_eq!(&response, b"hello");
-    let message = node.runtime.dial("p", 9).await.err().map(|error| error.to_string()).unwrap_or_default();
+    let message =
+        node.runtime.dial("p", 9).await.err().map(|error| error.to_string()).unwrap_or_default();
     assert!(message.to_lowercase().contains("connection refused"), "{message}");
     assert!(matches!(node.runtime.dial("nobody", 80).await.err(), Some(Error::NotFound(_))));
     node.finish(&["p"]).await;

@@ -21,7 +21,7 @@ use piecework_runtime::{
         state::{directories::Directories, records},
     },
 };
-use support::{TestNode, container, options, sandbox, leftovers};
+use support::{TestNode, container, leftovers, options, sandbox};
 
 const AGENT_ROOT_VAR: &str = "RUNTIME_TEST_LEAKS_ROOT";
 /// Pods that run concurrently.
@@ -53,8 +53,15 @@ async fn pod_churn_leaks_nothing() {
         tasks.push(tokio::spawn(async move {
             let _permit = permits.acquire().await.unwrap();
             let id = format!("p{pod}");
-            node.runtime.create_sandbox(&SandboxSpec { share_memory: pod % 2 == 0, ..sandbox(&id, true) }).await.unwrap();
-            let mut spec = node.container(&id, "c", &["sh", "-c", "echo $0 > /file; sleep 100000 & exit $0", &(pod % 200).to_string()]);
+            node.runtime
+                .create_sandbox(&SandboxSpec { share_memory: pod % 2 == 0, ..sandbox(&id, true) })
+                .await
+                .unwrap();
+            let mut spec = node.container(
+                &id,
+                "c",
+                &["sh", "-c", "echo $0 > /file; sleep 100000 & exit $0", &(pod % 200).to_string()],
+            );
             spec.termination_message_path = Some("/dev/termination-log".into());
             let (exit, _) = node.run(&spec).await;
             assert_eq!((exit.exit_code, exit.lost), ((pod % 200) as i32, false), "{exit:?}");
@@ -67,17 +74,27 @@ async fn pod_churn_leaks_nothing() {
     assert_eq!(node.runtime.list().await.unwrap(), []);
     node.runtime.close_empty().await.unwrap();
     assert_eq!(leftovers(&node.root), Vec::<String>::new());
-    let leftovers: Vec<_> =
-        ["live", "intents", "roots"].iter().flat_map(|name| fs::read_dir(node.root.join("runtime").join(name)).unwrap()).collect();
+    let leftovers: Vec<_> = ["live", "intents", "roots"]
+        .iter()
+        .flat_map(|name| fs::read_dir(node.root.join("runtime").join(name)).unwrap())
+        .collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
-    assert!(open_fd_count() <= initial_fds, "{} descriptors, {initial_fds} before", open_fd_count());
+    assert!(
+        open_fd_count() <= initial_fds,
+        "{} descriptors, {initial_fds} before",
+        open_fd_count()
+    );
 }
 
 /// Returns a container that records its start, then exits with the code that it reads from a FIFO.
 fn blocking_container(root: &Path, index: usize) -> ContainerSpec {
-    let script = format!("echo run >> /v/runs-{index}; echo begun; read code < /v/pipe-{index}; echo ending; exit $code");
+    let script = format!(
+        "echo run >> /v/runs-{index}; echo begun; read code < /v/pipe-{index}; echo ending; \
+         exit $code"
+    );
     let mut spec = container(root, &pod(index), &format!("c{index}"), &["sh", "-c", &script]);
-    spec.mounts = vec![Mount { source: root.join("volume"), target: "/v".into(), ..Mount::default() }];
+    spec.mounts =
+        vec![Mount { source: root.join("volume"), target: "/v".into(), ..Mount::default() }];
     spec
 }
 
@@ -104,7 +121,9 @@ async fn run_agent(root: PathBuf) {
             runtime.create_sandbox(&sandbox(&pod(index), true)).await.unwrap();
         }
         let (runtime, root) = (runtime.clone(), root.clone());
-        tasks.push(tokio::spawn(async move { runtime.start_container(&blocking_container(&root, index)).await.unwrap() }));
+        tasks.push(tokio::spawn(async move {
+            runtime.start_container(&blocking_container(&root, index)).await.unwrap()
+        }));
     }
     for task in tasks {
         assert!(matches!(task.await.unwrap().state, ContainerState::Running { .. }));
@@ -125,20 +144,30 @@ async fn containers_outlive_a_killed_agent() {
         let pipe = root.join(format!("volume/pipe-{index}"));
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
     }
-    let mut agent = Command::new(std::env::current_exe().unwrap()).env(AGENT_ROOT_VAR, &root).stdout(Stdio::piped()).spawn().unwrap();
-    let started = BufReader::new(agent.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "STARTED");
+    let mut agent = Command::new(std::env::current_exe().unwrap())
+        .env(AGENT_ROOT_VAR, &root)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let started =
+        BufReader::new(agent.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "STARTED");
     agent.kill().unwrap();
     agent.wait().unwrap();
     assert!(started);
     // Half of them exit while the agent is down.
-    let finish = |index: usize| fs::write(root.join(format!("volume/pipe-{index}")), format!("{}\n", index % 100)).unwrap();
+    let finish = |index: usize| {
+        fs::write(root.join(format!("volume/pipe-{index}")), format!("{}\n", index % 100)).unwrap()
+    };
     (0..count / 2).for_each(finish);
-    let node = TestNode { root: root.clone(), runtime: LinuxRuntime::open(options(&root)).unwrap() };
+    let node =
+        TestNode { root: root.clone(), runtime: LinuxRuntime::open(options(&root)).unwrap() };
     for index in 0..count {
         let status = node.runtime.start_container(&blocking_container(&root, index)).await.unwrap();
         match status.state {
             ContainerState::Running { .. } => {}
-            ContainerState::Exited(exit) => assert!(index < count / 2 && !exit.lost, "{index}: {exit:?}"),
+            ContainerState::Exited(exit) => {
+                assert!(index < count / 2 && !exit.lost, "{index}: {exit:?}")
+            }
         }
     }
     (count / 2..count).for_each(finish);
@@ -157,28 +186,37 @@ async fn containers_outlive_a_killed_agent() {
 /// thread.
 #[host_test(Root)]
 fn concurrent_removals_do_not_starve_cleanup() {
-    tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
-        let (node, ids) = (TestNode::new("burst"), Vec::from_iter((0..260).map(|number| format!("p{number}"))));
-        for id in &ids {
-            node.sandbox(id, false).await;
-        }
-        let (release, blocker) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || blocker.recv());
-        let (mut removals, (started_sender, mut started_receiver)) = (tokio::task::JoinSet::new(), tokio::sync::mpsc::unbounded_channel());
-        for id in ids.clone() {
-            let (runtime, started_sender) = (node.runtime.clone(), started_sender.clone());
-            removals.spawn(async move {
-                started_sender.send(()).unwrap();
-                runtime.remove_sandbox(&id).await.unwrap();
-            });
-        }
-        for _ in &ids {
-            started_receiver.recv().await;
-        }
-        drop(release);
-        removals.join_all().await;
-        node.finish(&[]).await;
-    });
+    tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(1)
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(async {
+            let (node, ids) = (
+                TestNode::new("burst"),
+                Vec::from_iter((0..260).map(|number| format!("p{number}"))),
+            );
+            for id in &ids {
+                node.sandbox(id, false).await;
+            }
+            let (release, blocker) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || blocker.recv());
+            let (mut removals, (started_sender, mut started_receiver)) =
+                (tokio::task::JoinSet::new(), tokio::sync::mpsc::unbounded_channel());
+            for id in ids.clone() {
+                let (runtime, started_sender) = (node.runtime.clone(), started_sender.clone());
+                removals.spawn(async move {
+                    started_sender.send(()).unwrap();
+                    runtime.remove_sandbox(&id).await.unwrap();
+                });
+            }
+            for _ in &ids {
+                started_receiver.recv().await;
+            }
+            drop(release);
+            removals.join_all().await;
+            node.finish(&[]).await;
+        });
 }
 
 #[host_test(Root)]
@@ -189,7 +227,10 @@ async fn failed_rollback_releases_the_address() {
     // An unreadable record fails the rollback at the same point as fd exhaustion would.
     let obstacle = Directories::new(node.root.join("runtime")).container("p", "c").unwrap();
     fs::create_dir_all(obstacle.join(records::CONTAINER)).unwrap();
-    let spec = SandboxSpec { sysctls: vec![("kernel.core_pattern".into(), "x".into())], ..sandbox("p", true) };
+    let spec = SandboxSpec {
+        sysctls: vec![("kernel.core_pattern".into(), "x".into())],
+        ..sandbox("p", true)
+    };
     let error = node.runtime.create_sandbox(&spec).await.unwrap_err().to_string();
     assert!(error.contains("is not namespaced"), "{error}");
     fs::remove_dir_all(obstacle).unwrap();

@@ -26,21 +26,32 @@ async fn exit_codes_and_output() {
     let node = TestNode::new("exit");
     node.sandbox("p", false).await;
     let (exit, log) = node.shell("p", "three", "echo out; echo err >&2; exit 3").await;
-    assert_eq!((exit.exit_code, exit.signal, exit.lost, exit.oom_killed), (3, None, false, false), "{exit:?}");
+    assert_eq!(
+        (exit.exit_code, exit.signal, exit.lost, exit.oom_killed),
+        (3, None, false, false),
+        "{exit:?}"
+    );
     assert_eq!(exit.start_error, None);
     assert!(exit.started_at.unwrap() <= exit.finished_at);
     let mut lines: Vec<&str> = log.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["err", "out"]);
     let (exit, log) = node.shell("p", "orphan", "sleep 100000 & echo started").await;
-    assert_eq!((exit.exit_code, log.as_str()), (0, "started\n"), "a child holding the pipe should not delay the exit");
+    assert_eq!(
+        (exit.exit_code, log.as_str()),
+        (0, "started\n"),
+        "a child holding the pipe should not delay the exit"
+    );
     node.finish(&["p"]).await;
 }
 
 /// Returns the shim that claimed a container.
 fn read_shim(node: &TestNode, spec: &ContainerSpec) -> ProcessIdentity {
-    let directory = Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
-    let Some(Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap() else { panic!("{} has no shim", spec.id) };
+    let directory =
+        Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
+    let Some(Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap() else {
+        panic!("{} has no shim", spec.id)
+    };
     shim
 }
 
@@ -49,7 +60,10 @@ async fn reused_shim_survives_removal_of_its_first_pod() {
     let node = TestNode::new("shims");
     node.sandbox("first", false).await;
     node.sandbox("later", false).await;
-    node.runtime.create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("shared", false) }).await.unwrap();
+    node.runtime
+        .create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("shared", false) })
+        .await
+        .unwrap();
     let mut earlier = Vec::new();
     // A shim becomes idle shortly after reporting the exit, so retry until one is reused.
     let (later, shim) = loop {
@@ -59,7 +73,10 @@ async fn reused_shim_survives_removal_of_its_first_pod() {
         earlier.push(read_shim(&node, &first));
         let shared = node.container("shared", &format!("c{}", earlier.len()), &["true"]);
         assert_eq!(node.run(&shared).await.0.exit_code, 0);
-        assert!(!earlier.contains(&read_shim(&node, &shared)), "a shared PID namespace must get a fresh shim");
+        assert!(
+            !earlier.contains(&read_shim(&node, &shared)),
+            "a shared PID namespace must get a fresh shim"
+        );
         let later = node.container("later", &format!("c{}", earlier.len()), &["sleep", "100000"]);
         node.runtime.start_container(&later).await.unwrap();
         let shim = read_shim(&node, &later);
@@ -83,7 +100,10 @@ async fn failed_start_does_not_hang_the_shim() {
     let node = TestNode::new("failed-starts");
     node.sandbox("p", false).await;
     let (exit, _) = node.run(&node.container("p", "wordy", &[&"é".repeat(100_000)])).await;
-    assert!(exit.start_error.as_ref().is_some_and(|error| error.starts_with("exec: \"éé")), "{exit:?}");
+    assert!(
+        exit.start_error.as_ref().is_some_and(|error| error.starts_with("exec: \"éé")),
+        "{exit:?}"
+    );
     let mut low_memory = node.container("p", "cramped", &["true"]);
     low_memory.resources.memory_limit_bytes = Some(8 << 10);
     let (exit, _) = node.run(&low_memory).await;
@@ -95,7 +115,11 @@ async fn failed_start_does_not_hang_the_shim() {
 async fn logs_all_output_in_cri_format() {
     let node = TestNode::new("log");
     node.sandbox("p", false).await;
-    let spec = node.container("p", "long", &["sh", "-c", "head -c 40000 /dev/zero | tr '\\0' x; echo; echo e >&2; printf end"]);
+    let spec = node.container(
+        "p",
+        "long",
+        &["sh", "-c", "head -c 40000 /dev/zero | tr '\\0' x; echo; echo e >&2; printf end"],
+    );
     node.run(&spec).await;
     let text = fs::read_to_string(&spec.log_path).unwrap();
     let mut entries = Vec::new();
@@ -107,7 +131,10 @@ async fn logs_all_output_in_cri_format() {
         entries.push((stream, tag, content.len()));
     }
     entries.retain(|(stream, _, _)| *stream == "stdout");
-    assert_eq!(entries, [("stdout", "P", 16384), ("stdout", "P", 16384), ("stdout", "F", 7232), ("stdout", "P", 3)]);
+    assert_eq!(
+        entries,
+        [("stdout", "P", 16384), ("stdout", "P", 16384), ("stdout", "F", 7232), ("stdout", "P", 3)]
+    );
     let spec = node.container("p", "much", &["seq", "1", "100000"]);
     let (exit, log) = node.run(&spec).await;
     assert_eq!(exit.exit_code, 0);
@@ -120,7 +147,11 @@ async fn logs_all_output_in_cri_format() {
 async fn signals_reach_the_init_process() {
     let node = TestNode::new("signal");
     node.sandbox("p", false).await;
-    let spec = node.container("p", "trap", &["sh", "-c", "trap 'echo bye; exit 7' TERM; sleep 100000 & echo ready; wait"]);
+    let spec = node.container(
+        "p",
+        "trap",
+        &["sh", "-c", "trap 'echo bye; exit 7' TERM; sleep 100000 & echo ready; wait"],
+    );
     node.runtime.start_container(&spec).await.unwrap();
     wait_for_log(&spec.log_path, "ready").await;
     node.runtime.signal_container(&spec.id, libc::SIGTERM).await.unwrap();
@@ -155,7 +186,8 @@ async fn stop_sandboxes_kills_all_containers() {
 async fn exec_joins_nested_cgroup() {
     let node = TestNode::new("nested");
     node.sandbox("p", false).await;
-    let script = "cd /sys/fs/cgroup && mkdir init && echo 1 > init/cgroup.procs && echo +memory > cgroup.subtree_control && echo ready; sleep 100000";
+    let script = "cd /sys/fs/cgroup && mkdir init && echo 1 > init/cgroup.procs && \
+         echo +memory > cgroup.subtree_control && echo ready; sleep 100000";
     let mut spec = node.container("p", "c", &["sh", "-c", script]);
     spec.security.privileged = true;
     node.runtime.start_container(&spec).await.unwrap();
@@ -196,14 +228,29 @@ async fn reports_start_errors() {
     let mut layer = node.container("p", "layer", &["true"]);
     layer.layers = vec![PathBuf::from("/nonexistent/layer")];
     let rows = [
-        (node.container("p", "absent", &["foo", "bar"]), "exec: \"foo\": executable file not found in $PATH"),
-        (node.container("p", "stat", &["/no/foo"]), "exec: \"/no/foo\": stat /no/foo: no such file or directory"),
-        (node.container("p", "mode", &["/etc/not-executable"]), "exec: \"/etc/not-executable\": permission denied"),
+        (
+            node.container("p", "absent", &["foo", "bar"]),
+            "exec: \"foo\": executable file not found in $PATH",
+        ),
+        (
+            node.container("p", "stat", &["/no/foo"]),
+            "exec: \"/no/foo\": stat /no/foo: no such file or directory",
+        ),
+        (
+            node.container("p", "mode", &["/etc/not-executable"]),
+            "exec: \"/etc/not-executable\": permission denied",
+        ),
         (node.container("p", "dir", &["/etc"]), "exec: \"/etc\": permission denied"),
-        (node.container("p", "none", &[]), "exec: no command: neither the Pod nor the image names a program"),
+        (
+            node.container("p", "none", &[]),
+            "exec: no command: neither the Pod nor the image names a program",
+        ),
         // The kernel must reject arguments at the size where `node::resolve::expand` stops
         // expanding `$(NAME)`.
-        (node.container("p", "long", &["true", &"x".repeat(2 << 20)]), "exec \"/bin/true\": argument list too long"),
+        (
+            node.container("p", "long", &["true", &"x".repeat(2 << 20)]),
+            "exec \"/bin/true\": argument list too long",
+        ),
         (unknown_user, "unable to find user nobody: no matching entries in passwd file"),
         (layer, "find image layer /nonexistent/layer: No such file or directory (os error 2)"),
     ];
@@ -214,7 +261,10 @@ async fn reports_start_errors() {
         assert_eq!((exit.exit_code, exit.started_at, exit.lost), (128, None, false));
         assert_eq!(&node.runtime.wait_container(&spec.id).await.unwrap(), exit);
     }
-    assert!(matches!(node.runtime.start_container(&node.container("q", "x", &["true"])).await, Err(Error::NotFound(_))));
+    assert!(matches!(
+        node.runtime.start_container(&node.container("q", "x", &["true"])).await,
+        Err(Error::NotFound(_))
+    ));
     node.finish(&["p"]).await;
 }
 
@@ -225,7 +275,12 @@ async fn container_id_runs_only_once() {
     let volume = node.root.join("volume");
     fs::create_dir(&volume).unwrap();
     let mut spec = node.container("p", "once", &["sh", "-c", "echo ran >> /volume/runs"]);
-    spec.mounts = vec![Mount { source: volume.clone(), target: "/volume".into(), read_only: false, ..Mount::default() }];
+    spec.mounts = vec![Mount {
+        source: volume.clone(),
+        target: "/volume".into(),
+        read_only: false,
+        ..Mount::default()
+    }];
     let runtime: Arc<dyn Runtime> = node.runtime.clone();
     let starts: Vec<_> = (0..4)
         .map(|_| {
@@ -268,20 +323,32 @@ async fn rootfs_is_reused_only_if_unmodified() {
     for (number, (script, pod_private, _)) in rows.iter().enumerate() {
         // This waits for cleanup of the previous sandbox.
         node.sandbox("p", true).await;
-        let check = "[ -e /left ] || [ -e /d ] || [ -e /var/run/left ] || [ $(stat -c %a /)$(stat -c %a /var/run/secrets) != 755755 ] || \
-                     [ $(wc -l < /etc/passwd) != 2 ] && exit 9";
+        let check = "[ -e /left ] || [ -e /d ] || [ -e /var/run/left ] || [ $(stat -c %a /)$(stat \
+             -c %a /var/run/secrets) != 755755 ] || [ $(wc -l < /etc/passwd) != 2 ] && exit 9";
         // A target that the image lacks, like the service account token's.
-        let mount = Mount { source: volume.clone(), target: "/var/run/secrets/token".into(), pod_private: *pod_private, ..Mount::default() };
+        let mount = Mount {
+            source: volume.clone(),
+            target: "/var/run/secrets/token".into(),
+            pod_private: *pod_private,
+            ..Mount::default()
+        };
         let script_checked = format!("{check}; {script}; exit 0");
         let container = node.container("p", &format!("c{number}"), &["sh", "-c", &script_checked]);
         let (exit, log) = node.run(&ContainerSpec { mounts: vec![mount], ..container }).await;
         assert_eq!(exit.exit_code, 0, "{script}: {log}");
         // A rootfs with files is deleted when its container exits.
         assert!(rootfs_count(&node) <= 1);
-        let record = node.root.join(format!("runtime/live/sandboxes/p/containers/p-c{number}-0/container.json"));
+        let record = node
+            .root
+            .join(format!("runtime/live/sandboxes/p/containers/p-c{number}-0/container.json"));
         let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
         if number > 0 {
-            assert_eq!(record["root"] == previous_root, rows[number - 1].2, "after {:?}", rows[number - 1].0);
+            assert_eq!(
+                record["root"] == previous_root,
+                rows[number - 1].2,
+                "after {:?}",
+                rows[number - 1].0
+            );
         }
         previous_root = record["root"].clone();
         node.runtime.remove_sandbox("p").await.unwrap();
@@ -298,17 +365,28 @@ fn rootfs_count(node: &TestNode) -> usize {
 async fn prunes_earlier_attempts() {
     let node = TestNode::new("restarts");
     node.sandbox("p", true).await;
-    let run = |attempt: u32| ContainerSpec { id: format!("p-c-{attempt}"), attempt, ..node.container("p", "c", &["true"]) };
+    let run = |attempt: u32| ContainerSpec {
+        id: format!("p-c-{attempt}"),
+        attempt,
+        ..node.container("p", "c", &["true"])
+    };
     for attempt in 0..20 {
         assert_eq!(node.run(&run(attempt)).await.0.exit_code, 0);
         assert_eq!(rootfs_count(&node), 1, "after run {attempt}");
     }
     let list = node.runtime.list().await.unwrap();
     let containers = &list[0].containers;
-    assert!(containers.len() < 20 && ["p-c-18", "p-c-19"].iter().all(|id| containers.contains_key(*id)), "{:?}", containers.keys());
+    assert!(
+        containers.len() < 20 && ["p-c-18", "p-c-19"].iter().all(|id| containers.contains_key(*id)),
+        "{:?}",
+        containers.keys()
+    );
     assert_eq!(node.intents().len(), containers.len());
     // A restarted agent deletes the root filesystems of exited containers.
-    let restarted = TestNode { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
+    let restarted = TestNode {
+        root: node.root.clone(),
+        runtime: LinuxRuntime::open(options(&node.root)).unwrap(),
+    };
     assert_eq!(rootfs_count(&restarted), 0);
     let exit = restarted.run(&run(20)).await.0;
     assert_eq!((exit.exit_code, rootfs_count(&restarted)), (0, 1));
@@ -319,7 +397,10 @@ async fn prunes_earlier_attempts() {
 async fn rejected_start_leaves_no_rootfs() {
     let node = TestNode::new("refused");
     node.sandbox("p", true).await;
-    let spec = ContainerSpec { target_container: Some("nobody".into()), ..node.container("p", "c", &["true"]) };
+    let spec = ContainerSpec {
+        target_container: Some("nobody".into()),
+        ..node.container("p", "c", &["true"])
+    };
     assert!(matches!(node.runtime.start_container(&spec).await, Err(Error::NotFound(_))));
     assert_eq!(rootfs_count(&node), 0);
     node.finish(&["p"]).await;
@@ -330,8 +411,8 @@ async fn removes_deeply_nested_directories() {
     let node = TestNode::new("deep");
     node.sandbox("p", true).await;
     // Nest 500 levels at a time to stay within `PATH_MAX`.
-    let script = "d=$(printf 'd/%.0s' $(seq 500)); mkdir t; i=0; \
-                  while [ $i -lt 5 ]; do mkdir -p n/$d && mv t n/${d}t && mv n t || exit 1; i=$((i+1)); done";
+    let script = "d=$(printf 'd/%.0s' $(seq 500)); mkdir t; i=0; while [ $i -lt 5 ]; \
+         do mkdir -p n/$d && mv t n/${d}t && mv n t || exit 1; i=$((i+1)); done";
     let (exit, log) = node.shell("p", "deep", script).await;
     assert_eq!(exit.exit_code, 0, "{log}");
     // With the usual fd limit, a removal that holds one fd per level would fail.
@@ -354,13 +435,18 @@ async fn rootfs_is_not_reused_after_a_shared_volume() {
     for (round, (pod_private, kept)) in [(true, 2), (false, 0)].into_iter().enumerate() {
         node.sandbox("p", true).await;
         node.run(&node.container("p", &format!("alone{round}"), &["true"])).await;
-        let mount = Mount { source: volume.clone(), target: "/v".into(), pod_private, ..Mount::default() };
+        let mount =
+            Mount { source: volume.clone(), target: "/v".into(), pod_private, ..Mount::default() };
         let container = node.container("p", &format!("other{round}"), &["true"]);
         node.run(&ContainerSpec { mounts: vec![mount], ..container }).await;
         node.runtime.remove_sandbox("p").await.unwrap();
         // This waits for cleanup.
         node.sandbox("p", true).await;
-        assert_eq!(fs::read_dir(node.root.join("runtime/roots")).unwrap().count(), kept, "Pod-private volume: {pod_private}");
+        assert_eq!(
+            fs::read_dir(node.root.join("runtime/roots")).unwrap().count(),
+            kept,
+            "Pod-private volume: {pod_private}"
+        );
         node.runtime.remove_sandbox("p").await.unwrap();
     }
     node.finish(&["p"]).await;
@@ -387,14 +473,20 @@ async fn removal_kills_containers_and_notifies_waiters() {
 /// hung file server. If the removal held the only blocking thread, no other container could start.
 #[host_test(Root)]
 fn unkillable_container_does_not_block_a_thread() {
-    let executor = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+    let executor = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     executor.block_on(async {
         let node = TestNode::new("stuck");
         node.sandbox("stuck", false).await;
         let spec = node.container("stuck", "sleeper", &["sleep", "100000"]);
         node.runtime.start_container(&spec).await.unwrap();
-        let directory = Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
-        let running: records::Running = records::read(&directory.join(records::RUNNING)).unwrap().unwrap();
+        let directory =
+            Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
+        let running: records::Running =
+            records::read(&directory.join(records::RUNNING)).unwrap().unwrap();
         let namespace = fs::File::open(format!("/proc/{}/ns/pid", running.init.pid)).unwrap();
         let spawn_inside = move || {
             nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWPID).unwrap();
@@ -423,15 +515,21 @@ async fn reports_sandbox_usage() {
     fs::create_dir_all(&volume).unwrap();
     let pipe = volume.join("ready");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
-    let script = "head -c 20m /dev/zero > /dev/shm/x; sleep 100000 & sleep 100000 & echo ready > /v/ready; wait";
+    let script = "head -c 20m /dev/zero > /dev/shm/x; sleep 100000 & sleep 100000 & echo ready > \
+         /v/ready; wait";
     let mut spec = node.container("p", "c", &["sh", "-c", script]);
     spec.mounts = vec![Mount { source: volume, target: "/v".into(), ..Mount::default() }];
     node.runtime.start_container(&spec).await.unwrap();
-    let ready = tokio::task::spawn_blocking(move || fs::read_to_string(pipe)).await.unwrap().unwrap();
+    let ready =
+        tokio::task::spawn_blocking(move || fs::read_to_string(pipe)).await.unwrap().unwrap();
     assert_eq!(ready, "ready\n");
     let usage = node.runtime.usage("p").await.unwrap().unwrap();
     assert!(usage.processes >= 3, "{usage:?}");
-    assert!((20 << 20..60 << 20).contains(&usage.containers["c"]) && usage.memory_bytes >= usage.containers["c"], "{usage:?}");
+    assert!(
+        (20 << 20..60 << 20).contains(&usage.containers["c"])
+            && usage.memory_bytes >= usage.containers["c"],
+        "{usage:?}"
+    );
     node.finish(&["p"]).await;
 }
 
@@ -444,7 +542,11 @@ async fn handles_non_utf8_process_names() {
     std::fs::write(&script, "#!/bin/sh\nwhile :; do sleep 1; done\n").unwrap();
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let mut spec = node.container("p", "c", &["/обработка"]);
-    spec.mounts = vec![piecework_runtime::Mount { source: script, target: "/обработка".into(), ..Default::default() }];
+    spec.mounts = vec![piecework_runtime::Mount {
+        source: script,
+        target: "/обработка".into(),
+        ..Default::default()
+    }];
     node.runtime.start_container(&spec).await.unwrap();
     node.runtime.signal_container(&spec.id, libc::SIGKILL).await.unwrap();
     let exit = node.runtime.wait_container(&spec.id).await.unwrap();

@@ -15,7 +15,9 @@ use std::{
 use piecework_harness::{host_test, main};
 use piecework_runtime::{
     Runtime,
-    forwarding::{AddressRange, ServiceBackends, Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress},
+    forwarding::{
+        AddressRange, Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress, ServiceBackends,
+    },
     linux::{LinuxRuntime, state::directories::Directories},
 };
 use support::{TestNode, options};
@@ -51,7 +53,8 @@ async fn loopback_host_and_other_pods() {
     let port = listener.local_addr().unwrap().port();
     let server = tokio::spawn(serve_once(listener));
     let script = format!(
-        "ping -c 1 -W 5 127.0.0.1 >/dev/null && echo lo; ping -c 1 -W 5 {b} >/dev/null && echo pod; wget -qO- http://{gateway}:{port}/; grep -c {a} /etc/hosts"
+        "ping -c 1 -W 5 127.0.0.1 >/dev/null && echo lo; ping -c 1 -W 5 {b} >/dev/null && \
+         echo pod; wget -qO- http://{gateway}:{port}/; grep -c {a} /etc/hosts"
     );
     let (exit, log) = node.shell("a", "client", &script).await;
     assert_eq!(log, format!("lo\npod\nfrom {a}\n1\n"), "{exit:?}");
@@ -93,7 +96,8 @@ async fn netns_is_reused(node: &TestNode, script: &str, capability: Option<&str>
 #[host_test(Root)]
 async fn reuses_only_unused_network_namespaces() {
     let node = TestNode::new("spare");
-    let gateway = node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap().unwrap().gateway;
+    let gateway =
+        node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap().unwrap().gateway;
     node.sandbox("a", true).await;
     node.sandbox("b", true).await;
     let addresses = async || -> [Ipv4Addr; 2] {
@@ -106,17 +110,26 @@ async fn reuses_only_unused_network_namespaces() {
     assert_ne!(a, first);
     let [w, x, y, z] = a.octets();
     let script = format!(
-        "ip -4 -o addr show eth0 | tr -s ' ' | cut -d ' ' -f 4; ip link show eth0 | grep -o 'ether [^ ]*'; ip route | wc -l; \
+        "ip -4 -o addr show eth0 | tr -s ' ' | cut -d ' ' -f 4; \
+         ip link show eth0 | grep -o 'ether [^ ]*'; ip route | wc -l; \
          grep -q eth0 /proc/net/if_inet6 2>/dev/null || echo no IPv6; \
-         ping -c 1 -W 5 {gateway} >/dev/null && echo gateway; ping -c 1 -W 5 {b} >/dev/null && echo pod"
+         ping -c 1 -W 5 {gateway} >/dev/null && echo gateway; ping -c 1 -W 5 {b} >/dev/null && \
+         echo pod"
     );
     let (_, log) = node.shell("a", "inside", &script).await;
-    assert_eq!(log, format!("{a}/32\nether 0a:58:{w:02x}:{x:02x}:{y:02x}:{z:02x}\n1\nno IPv6\ngateway\npod\n"));
-    let (_, log) = node.shell("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod")).await;
+    assert_eq!(
+        log,
+        format!("{a}/32\nether 0a:58:{w:02x}:{x:02x}:{y:02x}:{z:02x}\n1\nno IPv6\ngateway\npod\n")
+    );
+    let (_, log) =
+        node.shell("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod")).await;
     assert_eq!(log, "pod\n");
     assert!(!netns_is_reused(&node, "true", None).await, "sent replies");
     assert!(!netns_is_reused(&node, "ping -c 1 -W 5 127.0.0.1", None).await, "used loopback");
-    assert!(!netns_is_reused(&node, &format!("wget -qO- http://{gateway}:1/"), None).await, "attempted a connection");
+    assert!(
+        !netns_is_reused(&node, &format!("wget -qO- http://{gateway}:1/"), None).await,
+        "attempted a connection"
+    );
     assert!(!netns_is_reused(&node, "true", Some("NET_ADMIN")).await, "had NET_ADMIN");
     assert!(node.runtime.dial("a", 1).await.is_err());
     assert!(!netns_is_reused(&node, "true", None).await, "was dialed");
@@ -141,8 +154,14 @@ async fn pending_data_is_sent_until_the_address_is_reused() {
     let port = listener.local_addr().unwrap().port();
     node.sandbox("a", true).await;
     let before = fs::File::open(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
-    let outer = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).namespace_veth(before.metadata().unwrap().ino());
-    node.shell("a", "sender", &format!("nc {gateway} {port} -e dd if=/dev/zero bs={BYTES} count=1 status=none")).await;
+    let outer = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap())
+        .namespace_veth(before.metadata().unwrap().ino());
+    node.shell(
+        "a",
+        "sender",
+        &format!("nc {gateway} {port} -e dd if=/dev/zero bs={BYTES} count=1 status=none"),
+    )
+    .await;
     node.runtime.remove_sandbox("a").await.unwrap();
     // Wait for cleanup without taking the address.
     node.sandbox("a", false).await;
@@ -150,7 +169,10 @@ async fn pending_data_is_sent_until_the_address_is_reused() {
     listener.accept().await.unwrap().0.read_to_end(&mut received).await.unwrap();
     assert_eq!(received.len(), BYTES);
     node.sandbox("b", true).await;
-    assert!(!Path::new("/sys/class/net").join(outer).exists(), "the old interface still has the address");
+    assert!(
+        !Path::new("/sys/class/net").join(outer).exists(),
+        "the old interface still has the address"
+    );
     node.finish(&["a", "b"]).await;
 }
 
@@ -160,8 +182,12 @@ async fn pod_network_survives_agent_restart() {
     node.sandbox("a", true).await;
     node.sandbox("b", true).await;
     let b = node.runtime.list().await.unwrap()[1].ip.clone().unwrap();
-    let second = TestNode { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
-    let (_, log) = second.shell("a", "c", &format!("ping -c 1 -W 5 {b} >/dev/null && echo pod")).await;
+    let second = TestNode {
+        root: node.root.clone(),
+        runtime: LinuxRuntime::open(options(&node.root)).unwrap(),
+    };
+    let (_, log) =
+        second.shell("a", "c", &format!("ping -c 1 -W 5 {b} >/dev/null && echo pod")).await;
     assert_eq!(log, "pod\n");
     second.finish(&["a", "b"]).await;
 }
@@ -173,13 +199,24 @@ async fn rules_persist_until_replaced_after_restart() {
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     let gateway = node.runtime.pod_network(range).await.unwrap().unwrap().gateway;
     let table = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).nft_table();
-    let rules = || String::from_utf8(Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap().stdout).unwrap();
+    let rules = || {
+        String::from_utf8(
+            Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap().stdout,
+        )
+        .unwrap()
+    };
     let with_host_port = |port: u16| {
         let port = HostPort { address: None, protocol: Protocol::Tcp, port };
-        Forwarding { host_ports: [(port, SocketAddrV4::new(gateway, 80))].into(), ..Forwarding::default() }
+        Forwarding {
+            host_ports: [(port, SocketAddrV4::new(gateway, 80))].into(),
+            ..Forwarding::default()
+        }
     };
     node.runtime.forward(&with_host_port(39_482)).await.unwrap();
-    let second = TestNode { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
+    let second = TestNode {
+        root: node.root.clone(),
+        runtime: LinuxRuntime::open(options(&node.root)).unwrap(),
+    };
     second.runtime.pod_network(range).await.unwrap();
     assert!(rules().contains("39482"), "{}", rules());
     second.runtime.forward(&with_host_port(39_483)).await.unwrap();
@@ -215,11 +252,13 @@ async fn masquerades_external_traffic() {
     let server = std::thread::spawn(move || {
         let file = fs::File::open(format!("/run/netns/{namespace}")).unwrap();
         nix::sched::setns(file, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-            let listener = TcpListener::bind("198.51.100.2:0").await.unwrap();
-            address_sender.send(listener.local_addr().unwrap()).unwrap();
-            serve_once(listener).await;
-        });
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
+            async {
+                let listener = TcpListener::bind("198.51.100.2:0").await.unwrap();
+                address_sender.send(listener.local_addr().unwrap()).unwrap();
+                serve_once(listener).await;
+            },
+        );
     });
     node.sandbox("a", true).await;
     let address = address_receiver.await.unwrap();
@@ -236,7 +275,8 @@ async fn masquerades_external_traffic() {
 }
 
 /// An HTTP server that responds with its name.
-const SERVER_SCRIPT: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\n%s\\n' \"$0\" | nc -l -p 8080 -w 5 >/dev/null; done";
+const SERVER_SCRIPT: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\n%s\\n\
+     ' \"$0\" | nc -l -p 8080 -w 5 >/dev/null; done";
 
 #[host_test(Root)]
 async fn services_and_host_ports() {
@@ -247,7 +287,9 @@ async fn services_and_host_ports() {
         node.sandbox(name, true).await;
     }
     let list = node.runtime.list().await.unwrap();
-    let address = |name: &str| -> Ipv4Addr { list.iter().find(|sandbox| sandbox.id == name).unwrap().ip.clone().unwrap().parse().unwrap() };
+    let address = |name: &str| -> Ipv4Addr {
+        list.iter().find(|sandbox| sandbox.id == name).unwrap().ip.clone().unwrap().parse().unwrap()
+    };
     let [a, b, c] = ["a", "b", "c"].map(address);
     assert!(network.range.contains(a) && !range.contains(a));
     for name in ["a", "b"] {
@@ -256,14 +298,26 @@ async fn services_and_host_ports() {
         node.runtime.start_container(&server).await.unwrap();
     }
     let endpoint = |address: Ipv4Addr| SocketAddrV4::new(address, 8080);
-    let service = |last: u8| ServiceAddress { address: Ipv4Addr::new(10, 96, 0, last), protocol: Protocol::Tcp, port: 80 };
-    let plain = |endpoints: &[SocketAddrV4]| ServiceBackends { endpoints: endpoints.to_vec(), affinity_seconds: None };
+    let service = |last: u8| ServiceAddress {
+        address: Ipv4Addr::new(10, 96, 0, last),
+        protocol: Protocol::Tcp,
+        port: 80,
+    };
+    let plain = |endpoints: &[SocketAddrV4]| ServiceBackends {
+        endpoints: endpoints.to_vec(),
+        affinity_seconds: None,
+    };
     let mut forwarding = Forwarding { service_range: Some(range), ..Forwarding::default() };
     forwarding.services.insert(service(7), plain(&[endpoint(a)]));
     forwarding.services.insert(service(8), plain(&[endpoint(a), endpoint(b)]));
-    forwarding.services.insert(service(9), ServiceBackends { endpoints: vec![endpoint(a), endpoint(b)], affinity_seconds: Some(60) });
+    forwarding.services.insert(
+        service(9),
+        ServiceBackends { endpoints: vec![endpoint(a), endpoint(b)], affinity_seconds: Some(60) },
+    );
     forwarding.services.insert(service(10), plain(&[]));
-    forwarding.host_ports.insert(HostPort { address: None, protocol: Protocol::Tcp, port: 39_481 }, endpoint(b));
+    forwarding
+        .host_ports
+        .insert(HostPort { address: None, protocol: Protocol::Tcp, port: 39_481 }, endpoint(b));
     node.runtime.forward(&forwarding).await.unwrap();
     node.runtime.forward(&forwarding).await.unwrap();
 
@@ -272,10 +326,10 @@ async fn services_and_host_ports() {
     let (_, log) = node.shell("a", "itself", &format!("{get} get 10.96.0.7")).await;
     assert_eq!(log, "a\n");
     let script = format!(
-        "{get} get 10.96.0.7; while [ \"$(get 10.96.0.8)\" != a ]; do :; done; while [ \"$(get 10.96.0.8)\" != b ]; do :; done; \
-         for i in 1 2 3 4 5 6 7 8 9 10; do get 10.96.0.9; done | sort -u | wc -l; \
-         for refused in 10.96.0.10 10.96.0.11; do wget -qO- http://$refused/ 2>&1 | grep -o 'Connection refused'; done; \
-         get {}:39481",
+        "{get} get 10.96.0.7; while [ \"$(get 10.96.0.8)\" != a ]; do :; done; \
+         while [ \"$(get 10.96.0.8)\" != b ]; do :; done; for i in 1 2 3 4 5 6 7 8 9 10; \
+         do get 10.96.0.9; done | sort -u | wc -l; for refused in 10.96.0.10 10.96.0.11; \
+         do wget -qO- http://$refused/ 2>&1 | grep -o 'Connection refused'; done; get {}:39481",
         network.gateway
     );
     let (_, log) = node.shell("c", "client", &script).await;
@@ -283,7 +337,9 @@ async fn services_and_host_ports() {
     // Connect from the host. Retry, because the server briefly stops listening between requests.
     let mut stream = loop {
         match tokio::net::TcpStream::connect((network.gateway, 39_481)).await {
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => tokio::task::yield_now().await,
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
+                tokio::task::yield_now().await
+            }
             connected => break connected.unwrap(),
         }
     };
@@ -296,30 +352,44 @@ async fn services_and_host_ports() {
 
     // Remove an endpoint and a Service.
     forwarding.services.insert(service(8), plain(&[endpoint(b)]));
-    forwarding.services.insert(service(9), ServiceBackends { endpoints: vec![endpoint(b)], affinity_seconds: Some(60) });
+    forwarding.services.insert(
+        service(9),
+        ServiceBackends { endpoints: vec![endpoint(b)], affinity_seconds: Some(60) },
+    );
     forwarding.services.remove(&service(7));
     node.runtime.forward(&forwarding).await.unwrap();
-    let script = format!("{get} get 10.96.0.8; get 10.96.0.9; wget -qO- http://10.96.0.7/ 2>&1 | grep -o 'Connection refused'");
+    let script = format!(
+        "{get} get 10.96.0.8; get 10.96.0.9; wget -qO- http://10.96.0.7/ 2>&1 | grep -o \
+         'Connection refused'"
+    );
     let (_, log) = node.shell("c", "again", &script).await;
     assert_eq!(log, "b\nb\nConnection refused\n");
     // If the table is deleted externally, the next update reinstalls it.
     let table = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).nft_table();
     let flush_status = Command::new("nft").args(["flush", "table", "ip", &table]).status().unwrap();
     assert!(flush_status.success());
-    assert!(Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success());
+    assert!(
+        Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success()
+    );
     forwarding.services.insert(service(7), plain(&[endpoint(a)]));
     node.runtime.forward(&forwarding).await.unwrap();
     let (_, log) = node.shell("c", "healed", &format!("{get} get 10.96.0.7; get 10.96.0.8")).await;
     assert_eq!(log, "a\nb\n");
     // So does the periodic check.
-    assert!(Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success());
+    assert!(
+        Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success()
+    );
     node.runtime.restore_forwarding().await.unwrap();
     assert_eq!(node.shell("c", "restored", &format!("{get} get 10.96.0.7")).await.1, "a\n");
     let bridge = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).bridge();
     for (name, damage) in [("flushed", "address flush"), ("deleted", "link delete")] {
         ip(&format!("{damage} dev {bridge}"));
         node.runtime.restore_forwarding().await.unwrap();
-        assert_eq!(node.shell("c", name, &format!("{get} get 10.96.0.7")).await.1, "a\n", "{damage}");
+        assert_eq!(
+            node.shell("c", name, &format!("{get} get 10.96.0.7")).await.1,
+            "a\n",
+            "{damage}"
+        );
     }
     node.runtime.forward(&Forwarding::default()).await.unwrap();
     let listing = Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap();
@@ -347,7 +417,10 @@ impl ExternalNetwork {
     }
 
     fn shell(&self, script: &str) -> String {
-        let output = Command::new("ip").args(["netns", "exec", &self.0, "sh", "-c", script]).output().unwrap();
+        let output = Command::new("ip")
+            .args(["netns", "exec", &self.0, "sh", "-c", script])
+            .output()
+            .unwrap();
         String::from_utf8(output.stdout).unwrap()
     }
 }
@@ -362,14 +435,15 @@ impl Drop for ExternalNetwork {
 }
 
 /// An HTTP server that responds with its name and the client's address.
-const ECHO_CLIENT_SCRIPT: &str = "mkdir -p /www/cgi-bin; \
-     printf '#!/bin/sh\\necho; echo \"%s $REMOTE_ADDR\" | tr -d \"]:f[\"\\n' \"$0\" > /www/cgi-bin/who; \
+const ECHO_CLIENT_SCRIPT: &str = "mkdir -p /www/cgi-bin; printf '#!/bin/sh\\necho; \
+     echo \"%s $REMOTE_ADDR\" | tr -d \"]:f[\"\\n' \"$0\" > /www/cgi-bin/who; \
      chmod +x /www/cgi-bin/who; exec httpd -f -p 8080 -h /www";
 /// `get` fetches once, `often` prints the distinct responses of many fetches, and `silent` checks
 /// for a timeout.
-const CLIENT_FUNCTIONS: &str = "get() { busybox timeout 30 busybox wget -qO- http://$1/cgi-bin/who; }; \
-     often() { for i in 1 2 3 4 5 6 7 8 9 10 11 12; do get $1; done | sort -u; }; \
-     silent() { (busybox timeout 1 busybox wget -qO- http://$1/cgi-bin/who; exit $?) >/dev/null 2>&1; [ $? -gt 1 ] && echo silence; }; ";
+const CLIENT_FUNCTIONS: &str = "get() { busybox timeout 30 busybox wget -qO- \
+     http://$1/cgi-bin/who; }; often() { for i in 1 2 3 4 5 6 7 8 9 10 11 12; do get $1; \
+     done | sort -u; }; silent() { (busybox timeout 1 busybox wget -qO- http://$1/cgi-bin/who; \
+     exit $?) >/dev/null 2>&1; [ $? -gt 1 ] && echo silence; }; ";
 
 #[host_test(Root)]
 async fn local_traffic_policy_uses_local_endpoints() {
@@ -380,36 +454,62 @@ async fn local_traffic_policy_uses_local_endpoints() {
         node.sandbox(name, true).await;
     }
     for name in ["a", "b"] {
-        node.runtime.start_container(&node.container(name, "server", &["sh", "-c", ECHO_CLIENT_SCRIPT, name])).await.unwrap();
+        node.runtime
+            .start_container(&node.container(
+                name,
+                "server",
+                &["sh", "-c", ECHO_CLIENT_SCRIPT, name],
+            ))
+            .await
+            .unwrap();
     }
     let list = node.runtime.list().await.unwrap();
     let [a, b, c] = ["a", "b", "c"].map(|name| -> SocketAddrV4 {
         let address = list.iter().find(|sandbox| sandbox.id == name).unwrap().ip.clone().unwrap();
         SocketAddrV4::new(address.parse().unwrap(), 8080)
     });
-    let service = ServiceAddress { address: Ipv4Addr::new(10, 96, 0, 7), protocol: Protocol::Tcp, port: 80 };
+    let service =
+        ServiceAddress { address: Ipv4Addr::new(10, 96, 0, 7), protocol: Protocol::Tcp, port: 80 };
     // `b` simulates a Pod on another node.
     let local = |local_endpoints: &[SocketAddrV4]| {
         let mut forwarding = Forwarding { service_range: Some(range), ..Forwarding::default() };
-        forwarding.services.insert(service, ServiceBackends { endpoints: vec![a, b], affinity_seconds: None });
+        forwarding
+            .services
+            .insert(service, ServiceBackends { endpoints: vec![a, b], affinity_seconds: None });
         forwarding.node_ports.insert((Protocol::Tcp, 30_481), service);
-        forwarding.local_traffic.insert(service, LocalTraffic { endpoints: local_endpoints.to_vec(), from_pods: true, from_outside: true });
+        forwarding.local_traffic.insert(
+            service,
+            LocalTraffic {
+                endpoints: local_endpoints.to_vec(),
+                from_pods: true,
+                from_outside: true,
+            },
+        );
         forwarding
     };
     node.runtime.forward(&local(&[a])).await.unwrap();
     let outside = ExternalNetwork::new();
 
     // A Pod that connects to its own node's port reaches all endpoints.
-    let reach_all =
-        format!("for name in a b; do until get {gateway}:30481 | grep -q \"^$name \"; do :; done; done 2>/dev/null; echo all");
-    let ready = format!("for server in {a} {b}; do until get $server; do :; done; done >/dev/null 2>&1");
-    let (_, log) = node.shell("c", "client", &format!("{CLIENT_FUNCTIONS}{ready}; often 10.96.0.7; {reach_all}")).await;
+    let reach_all = format!(
+        "for name in a b; do until get {gateway}:30481 | grep -q \"^$name \"; do :; done; \
+         done 2>/dev/null; echo all"
+    );
+    let ready =
+        format!("for server in {a} {b}; do until get $server; do :; done; done >/dev/null 2>&1");
+    let (_, log) = node
+        .shell("c", "client", &format!("{CLIENT_FUNCTIONS}{ready}; often 10.96.0.7; {reach_all}"))
+        .await;
     assert_eq!(log, format!("a {}\nall\n", c.ip()));
-    assert_eq!(outside.shell(&format!("{CLIENT_FUNCTIONS}often 198.51.100.5:30481")), "a 198.51.100.6\n");
+    assert_eq!(
+        outside.shell(&format!("{CLIENT_FUNCTIONS}often 198.51.100.5:30481")),
+        "a 198.51.100.6\n"
+    );
 
     // Remove the last local endpoint.
     node.runtime.forward(&local(&[])).await.unwrap();
-    let (_, log) = node.shell("c", "again", &format!("{CLIENT_FUNCTIONS}silent 10.96.0.7; {reach_all}")).await;
+    let (_, log) =
+        node.shell("c", "again", &format!("{CLIENT_FUNCTIONS}silent 10.96.0.7; {reach_all}")).await;
     assert_eq!(log, "silence\nall\n");
     assert_eq!(outside.shell(&format!("{CLIENT_FUNCTIONS}silent 198.51.100.5:30481")), "silence\n");
     drop(outside);

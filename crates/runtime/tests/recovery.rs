@@ -48,9 +48,22 @@ async fn run_agent(root: PathBuf) {
 
 /// Returns a container that records each start and runs until its FIFO receives an exit code.
 fn blocking_container(root: &Path) -> piecework_runtime::ContainerSpec {
-    let mut spec =
-        container(root, "p", "long", &["sh", "-c", "echo ran >> /v/runs; echo begun; read code < /v/pipe; echo ending; exit $code"]);
-    spec.mounts = vec![Mount { source: root.join("volume"), target: "/v".into(), read_only: false, ..Mount::default() }];
+    let mut spec = container(
+        root,
+        "p",
+        "long",
+        &[
+            "sh",
+            "-c",
+            "echo ran >> /v/runs; echo begun; read code < /v/pipe; echo ending; exit $code",
+        ],
+    );
+    spec.mounts = vec![Mount {
+        source: root.join("volume"),
+        target: "/v".into(),
+        read_only: false,
+        ..Mount::default()
+    }];
     spec
 }
 
@@ -65,8 +78,13 @@ fn prepare(name: &str) -> PathBuf {
 
 /// Starts an agent and kills it once its container is running.
 fn run_and_kill_agent(root: &Path) {
-    let mut agent: Child = Command::new(std::env::current_exe().unwrap()).env(AGENT_ROOT_VAR, root).stdout(Stdio::piped()).spawn().unwrap();
-    let started = BufReader::new(agent.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "STARTED");
+    let mut agent: Child = Command::new(std::env::current_exe().unwrap())
+        .env(AGENT_ROOT_VAR, root)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let started =
+        BufReader::new(agent.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "STARTED");
     agent.kill().unwrap();
     agent.wait().unwrap();
     assert!(started, "the agent should have started a container");
@@ -108,7 +126,10 @@ async fn exit_is_recorded_while_the_agent_is_down() {
     run_and_kill_agent(&root);
     fs::write(root.join("volume/pipe"), "6\n").unwrap();
     let node = reopen(&root).await;
-    assert_eq!(node.runtime.wait_container(&blocking_container(&root).id).await.unwrap().exit_code, 6);
+    assert_eq!(
+        node.runtime.wait_container(&blocking_container(&root).id).await.unwrap().exit_code,
+        6
+    );
     node.finish(&["p"]).await;
 }
 
@@ -120,36 +141,49 @@ async fn a_killed_shim_is_a_lost_container() {
     let spec = blocking_container(&root);
     node.runtime.start_container(&spec).await.unwrap();
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
-    let shim: serde_json::Value = serde_json::from_slice(&fs::read(directory.join("shim.json")).unwrap()).unwrap();
-    let running: serde_json::Value = serde_json::from_slice(&fs::read(directory.join("running.json")).unwrap()).unwrap();
+    let shim: serde_json::Value =
+        serde_json::from_slice(&fs::read(directory.join("shim.json")).unwrap()).unwrap();
+    let running: serde_json::Value =
+        serde_json::from_slice(&fs::read(directory.join("running.json")).unwrap()).unwrap();
     let waiter = tokio::spawn({
         let (runtime, id) = (node.runtime.clone(), spec.id.clone());
         async move { runtime.wait_container(&id).await.unwrap() }
     });
     tokio::task::yield_now().await;
     // SAFETY: `kill` takes no pointers, and the PID is that of a live shim started by this test.
-    assert_eq!(unsafe { libc::kill(shim["Shim"]["pid"].as_i64().unwrap() as i32, libc::SIGKILL) }, 0);
+    assert_eq!(
+        unsafe { libc::kill(shim["Shim"]["pid"].as_i64().unwrap() as i32, libc::SIGKILL) },
+        0
+    );
     let exit = waiter.await.unwrap();
     assert_eq!((exit.lost, exit.exit_code, exit.started_at.is_some()), (true, 137, true));
     let init = running["init"]["pid"].as_i64().unwrap();
     let state = fs::read_to_string(format!("/proc/{init}/stat")).unwrap_or_default();
     assert!(state.is_empty() || state.contains(") Z "), "the container's process is gone: {state}");
-    assert_eq!(node.runtime.list().await.unwrap()[0].containers[&spec.id].state, ContainerState::Exited(exit));
+    assert_eq!(
+        node.runtime.list().await.unwrap()[0].containers[&spec.id].state,
+        ContainerState::Exited(exit)
+    );
     node.finish(&["p"]).await;
 }
 
 /// A process in a frozen v1 cgroup survives SIGKILL, which simulates uninterruptible I/O.
 #[host_test(Root, KernelFile("/sys/fs/cgroup/freezer"))]
 async fn unkillable_orphan_does_not_block_listing() {
-    let freezer = PathBuf::from(format!("/sys/fs/cgroup/freezer/unkillable-{}", std::process::id()));
+    let freezer =
+        PathBuf::from(format!("/sys/fs/cgroup/freezer/unkillable-{}", std::process::id()));
     fs::create_dir(&freezer).unwrap();
     let root = prepare("unkillable");
     let (node, spec) = (reopen(&root).await, blocking_container(&root));
     node.sandbox("p", false).await;
     let running = node.runtime.start_container(&spec).await.unwrap();
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
-    let init = records::read::<records::Running>(&directory.join(records::RUNNING)).unwrap().unwrap().init;
-    let Some(records::Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap() else { panic!("no shim") };
+    let init =
+        records::read::<records::Running>(&directory.join(records::RUNNING)).unwrap().unwrap().init;
+    let Some(records::Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap()
+    else {
+        panic!("no shim")
+    };
     fs::write(freezer.join("cgroup.procs"), init.pid.to_string()).unwrap();
     fs::write(freezer.join("freezer.state"), "FROZEN").unwrap();
     while fs::read_to_string(freezer.join("freezer.state")).unwrap().trim() != "FROZEN" {}
@@ -169,12 +203,17 @@ async fn replacing_the_pause_process_uses_no_attempt() {
     let node = TestNode::new("holder");
     let shared = piecework_runtime::SandboxSpec { share_processes: true, ..sandbox("p", false) };
     node.runtime.create_sandbox(&shared).await.unwrap();
-    let holder: ProcessIdentity = records::read(&node.root.join("runtime/live/sandboxes/p").join(records::PROCESSES)).unwrap().unwrap();
+    let holder: ProcessIdentity =
+        records::read(&node.root.join("runtime/live/sandboxes/p").join(records::PROCESSES))
+            .unwrap()
+            .unwrap();
     let pidfd = holder.open().unwrap().unwrap();
     holder.signal(libc::SIGKILL).unwrap();
     piecework_runtime::linux::process::wait_exit(pidfd).await.unwrap();
     let spec = node.container("p", "c", &["true"]);
-    assert!(matches!(node.runtime.start_container(&spec).await, Err(Error::NotFound(id)) if id == "p"));
+    assert!(
+        matches!(node.runtime.start_container(&spec).await, Err(Error::NotFound(id)) if id == "p")
+    );
     node.runtime.create_sandbox(&shared).await.unwrap();
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     node.finish(&["p"]).await;
@@ -184,8 +223,11 @@ async fn replacing_the_pause_process_uses_no_attempt() {
 async fn container_dies_with_its_shim_without_an_agent() {
     let root = prepare("tied");
     run_and_kill_agent(&root);
-    let directory = root.join("runtime/live/sandboxes/p/containers").join(&blocking_container(&root).id);
-    let read = |name: &str| -> serde_json::Value { serde_json::from_slice(&fs::read(directory.join(name)).unwrap()).unwrap() };
+    let directory =
+        root.join("runtime/live/sandboxes/p/containers").join(&blocking_container(&root).id);
+    let read = |name: &str| -> serde_json::Value {
+        serde_json::from_slice(&fs::read(directory.join(name)).unwrap()).unwrap()
+    };
     let pid = |value: &serde_json::Value| value["pid"].as_i64().unwrap() as i32;
     let (shim, init) = (pid(&read("shim.json")["Shim"]), pid(&read("running.json")["init"]));
     let pidfd = piecework_runtime::linux::process::pidfd_open(init).unwrap();
@@ -207,12 +249,19 @@ async fn abandoned_container_never_runs() {
     runtime.create_sandbox(&sandbox("p", false)).await.unwrap();
     let spec = blocking_container(&root);
     let status = runtime.start_container(&spec).await.unwrap();
-    assert!(support::expect_exit(&status).start_error.as_ref().unwrap().contains("spawner.log"), "{status:?}");
+    assert!(
+        support::expect_exit(&status).start_error.as_ref().unwrap().contains("spawner.log"),
+        "{status:?}"
+    );
     let node = reopen(&root).await;
     let second_status = node.runtime.start_container(&spec).await.unwrap();
     assert_eq!(second_status, status);
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
-    let late = Command::new(env!("CARGO_BIN_EXE_runtime-shim")).args(["shim", "container"]).arg(&directory).output().unwrap();
+    let late = Command::new(env!("CARGO_BIN_EXE_runtime-shim"))
+        .args(["shim", "container"])
+        .arg(&directory)
+        .output()
+        .unwrap();
     assert!(String::from_utf8_lossy(&late.stderr).contains("was abandoned"), "{late:?}");
     assert!(!root.join("volume/runs").exists());
     node.finish(&["p"]).await;
@@ -228,7 +277,9 @@ async fn leaks_of_earlier_crashes_are_collected() {
     let node = reopen(&root).await;
     let leftovers: Vec<String> = support::leftovers(&root)
         .into_iter()
-        .filter(|trace| !trace.ends_with('b') && !trace.contains("/piecework/") && !trace.contains("/live rw"))
+        .filter(|trace| {
+            !trace.ends_with('b') && !trace.contains("/piecework/") && !trace.contains("/live rw")
+        })
         .collect();
     assert_eq!(leftovers, Vec::<String>::new());
     node.finish(&[]).await;
@@ -266,7 +317,13 @@ async fn repairs_sandbox_with_missing_namespaces() {
     }
     node.sandbox("p", true).await;
     assert_eq!(node.runtime.list().await.unwrap()[0].ip, before[0].ip);
-    let (exit, log) = node.shell("p", "ip", "ip -4 -o addr show eth0 | tr -s ' ' | cut -d ' ' -f 4; ip route | head -1").await;
+    let (exit, log) = node
+        .shell(
+            "p",
+            "ip",
+            "ip -4 -o addr show eth0 | tr -s ' ' | cut -d ' ' -f 4; ip route | head -1",
+        )
+        .await;
     let address = before[0].ip.clone().unwrap();
     assert_eq!(exit.exit_code, 0);
     assert!(log.starts_with(&format!("{address}/32\ndefault via ")), "{log}");
@@ -275,8 +332,12 @@ async fn repairs_sandbox_with_missing_namespaces() {
 
 /// Starts an agent and kills it after `milliseconds`, or sooner if its container is running.
 fn run_and_kill_agent_after(root: &Path, milliseconds: i32) {
-    let mut agent =
-        Command::new(std::env::current_exe().unwrap()).env(AGENT_ROOT_VAR, root).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut agent = Command::new(std::env::current_exe().unwrap())
+        .env(AGENT_ROOT_VAR, root)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     let output = agent.stdout.take().unwrap();
     let mut lines = Vec::new();
     let deadline = std::time::Duration::from_millis(milliseconds as u64);
@@ -311,7 +372,11 @@ async fn container_runs_once_whenever_the_agent_is_killed() {
         }
         let exit = node.runtime.wait_container(&spec.id).await.unwrap();
         let runs = fs::read_to_string(root.join("volume/runs")).unwrap_or_default();
-        assert_eq!((runs.as_str(), exit.exit_code, exit.lost), ("ran\n", 0, false), "killed after {milliseconds} ms: {exit:?}");
+        assert_eq!(
+            (runs.as_str(), exit.exit_code, exit.lost),
+            ("ran\n", 0, false),
+            "killed after {milliseconds} ms: {exit:?}"
+        );
         node.finish(&["p"]).await;
     }
 }
@@ -330,17 +395,27 @@ async fn reboot_marks_containers_lost_without_rerunning() {
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     // Simulate a reboot, which leaves only durable intents with an old boot ID.
     let intents = root.join("runtime/intents");
-    let [(id, text)] = &node.intents()[..] else { panic!("the first intent was not removed with its sandbox") };
+    let [(id, text)] = &node.intents()[..] else {
+        panic!("the first intent was not removed with its sandbox")
+    };
     assert_eq!(id, "p-second-0");
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     drop(node.runtime.clone());
     node.runtime.remove_sandbox("p").await.unwrap();
     node.runtime.close_empty().await.unwrap();
-    let intent_for = |id: &str| text.replace(boot.trim(), "another").replace("p-second-0", id).into_bytes();
+    let intent_for =
+        |id: &str| text.replace(boot.trim(), "another").replace("p-second-0", id).into_bytes();
     let files = [
         ("1", checksum::wrap(intent_for("p-second-0"))),
         ("twice", checksum::wrap(intent_for("p-second-0"))),
-        ("torn", [&intent_for("p-mingle-0"), &checksum::wrap(intent_for("p-second-0"))[intent_for("p-second-0").len()..]].concat()),
+        (
+            "torn",
+            [
+                &intent_for("p-mingle-0"),
+                &checksum::wrap(intent_for("p-second-0"))[intent_for("p-second-0").len()..],
+            ]
+            .concat(),
+        ),
         ("blank", vec![b' '; 4096]),
         // Files from an earlier version. The second was renamed for reuse but still has its old
         // content.
@@ -357,7 +432,11 @@ async fn reboot_marks_containers_lost_without_rerunning() {
     assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\nran\n");
     assert_eq!(fs::read_dir(&intents).unwrap().count(), 2);
     assert_eq!(node.run(&node.container("p", "new", &["true"])).await.0.exit_code, 0);
-    assert_eq!(Vec::from_iter(node.intents().into_iter().map(|(id, _)| id)), ["p-new-0", "p-second-0"], "the new intent should get its own file");
+    assert_eq!(
+        Vec::from_iter(node.intents().into_iter().map(|(id, _)| id)),
+        ["p-new-0", "p-second-0"],
+        "the new intent should get its own file"
+    );
     node.finish(&["p"]).await;
 }
 
@@ -378,11 +457,18 @@ async fn hung_start_neither_blocks_listing_nor_repeats() {
     fs::create_dir(&directory).unwrap();
     fs::write(directory.join(records::CONTAINER), intent.replace(&other, &spec.id)).unwrap();
     let mut shim = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-    records::claim(&directory.join(records::SHIM), &records::Claim::Shim(ProcessIdentity::from_pid(shim.id() as i32).unwrap())).unwrap();
+    records::claim(
+        &directory.join(records::SHIM),
+        &records::Claim::Shim(ProcessIdentity::from_pid(shim.id() as i32).unwrap()),
+    )
+    .unwrap();
     let node = reopen(&root).await;
     assert_eq!(Vec::from_iter(node.runtime.list().await.unwrap()[0].containers.keys()), [&other]);
     shim.wait().unwrap();
-    assert!(matches!(node.runtime.start_container(&spec).await.unwrap().state, ContainerState::Exited(exit) if exit.lost));
+    assert!(matches!(
+        node.runtime.start_container(&spec).await.unwrap().state,
+        ContainerState::Exited(exit) if exit.lost
+    ));
     assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\n");
     node.finish(&["p"]).await;
 }
@@ -401,9 +487,13 @@ async fn starts_unclaimed_intent() {
     let intent = fs::read_to_string(containers.join(&spec.id).join("container.json")).unwrap();
     let first = std::mem::replace(&mut spec.id, "p-late-0".into());
     fs::create_dir(containers.join(&spec.id)).unwrap();
-    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first, &spec.id)).unwrap();
+    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first, &spec.id))
+        .unwrap();
     let node = reopen(&root).await;
-    assert!(!node.runtime.list().await.unwrap()[0].containers.contains_key(&spec.id), "an unclaimed container should not be listed");
+    assert!(
+        !node.runtime.list().await.unwrap()[0].containers.contains_key(&spec.id),
+        "an unclaimed container should not be listed"
+    );
     assert!(matches!(node.runtime.wait_container(&spec.id).await, Err(Error::NotFound(_))));
     let (exit, _) = node.run(&spec).await;
     assert_eq!((exit.exit_code, exit.lost), (0, false));
@@ -428,7 +518,8 @@ async fn empties_trash_at_startup() {
     let trash = root.join("runtime/live/trash");
     // Simulate removals interrupted by a crash. One ID is then reused.
     for id in ["gone", "again"] {
-        fs::rename(root.join("runtime/live/sandboxes").join(id), trash.join(format!("{id}.0"))).unwrap();
+        fs::rename(root.join("runtime/live/sandboxes").join(id), trash.join(format!("{id}.0")))
+            .unwrap();
     }
     let second = reopen(&root).await;
     assert_eq!(fs::read_dir(&trash).unwrap().count(), 0);
@@ -438,7 +529,11 @@ async fn empties_trash_at_startup() {
     let third = reopen(&root).await;
     assert_eq!(fs::read_dir(&trash).unwrap().count(), 0);
     let spec = third.container("again", "late", &["cat", "/proc/self/cgroup"]);
-    assert_eq!(third.run(&spec).await.0.exit_code, 0, "cleanup should keep the cgroup of a new sandbox with the same ID");
+    assert_eq!(
+        third.run(&spec).await.0.exit_code,
+        0,
+        "cleanup should keep the cgroup of a new sandbox with the same ID"
+    );
     drop(node.runtime.clone());
     third.finish(&["gone", "again"]).await;
 }
@@ -447,7 +542,10 @@ async fn empties_trash_at_startup() {
 async fn retried_cleanup_spares_sandbox_with_same_id() {
     let node = TestNode::new("retry");
     create_finished_sandbox(&node, "p").await;
-    let (path, trash) = (node.root.join("runtime/live/sandboxes/p/containers/p-c-0/obstacle"), node.root.join("runtime/live/trash"));
+    let (path, trash) = (
+        node.root.join("runtime/live/sandboxes/p/containers/p-c-0/obstacle"),
+        node.root.join("runtime/live/trash"),
+    );
     fs::create_dir(&path).unwrap();
     mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
     node.runtime.remove_sandbox("p").await.unwrap();
@@ -463,7 +561,10 @@ async fn retried_cleanup_spares_sandbox_with_same_id() {
         node.runtime.close_empty().await.unwrap();
     }
     assert!(cleared());
-    assert!(node.intents().iter().any(|(id, _)| id == "p-c-0"), "the new container's intent must be kept");
+    assert!(
+        node.intents().iter().any(|(id, _)| id == "p-c-0"),
+        "the new container's intent must be kept"
+    );
     assert_eq!(node.run(&node.container("p", "late", &["true"])).await.0.exit_code, 0);
     node.finish(&["p"]).await;
 }
@@ -476,11 +577,21 @@ async fn intent_file_is_blanked_for_reuse() {
     let file = node.root.join("runtime/intents/1");
     for (padding, is_pooled) in [(0, true), (6000, true), (0, true), (20_000, false)] {
         node.sandbox("p", true).await;
-        assert_eq!(node.run(&node.container("p", "c", &["true", &"x".repeat(padding)])).await.0.exit_code, 0);
-        assert!(checksum::verify(&fs::read(&file).unwrap()).is_some_and(|intent| intent.len() > padding));
+        assert_eq!(
+            node.run(&node.container("p", "c", &["true", &"x".repeat(padding)])).await.0.exit_code,
+            0
+        );
+        assert!(
+            checksum::verify(&fs::read(&file).unwrap())
+                .is_some_and(|intent| intent.len() > padding)
+        );
         node.runtime.remove_sandbox("p").await.unwrap();
         node.runtime.close_empty().await.unwrap();
-        assert_eq!(fs::read_to_string(&file).ok().as_deref().map(str::trim), is_pooled.then_some(""), "{padding}");
+        assert_eq!(
+            fs::read_to_string(&file).ok().as_deref().map(str::trim),
+            is_pooled.then_some(""),
+            "{padding}"
+        );
     }
     node.finish(&["other"]).await;
 }
@@ -528,7 +639,8 @@ async fn empty_records_after_host_crash_cause_no_rerun() {
     let intent = fs::read_to_string(containers.join(&spec.id).join("container.json")).unwrap();
     let first = std::mem::replace(&mut spec.id, "p-claimed-0".into());
     fs::create_dir(containers.join(&spec.id)).unwrap();
-    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first, &spec.id)).unwrap();
+    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first, &spec.id))
+        .unwrap();
     fs::write(containers.join(&spec.id).join("shim.json"), "").unwrap();
     let node = reopen(&root).await;
     assert!(node.run(&spec).await.0.lost);

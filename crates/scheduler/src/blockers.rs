@@ -3,15 +3,17 @@
 //!
 //! As in kube-scheduler, only lower-priority Pods on the node itself are considered.
 
+use std::{collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::api::core::v1::Pod;
+
 use crate::{
     claims::{self, Claims},
     filter::{self, NodeInfo},
-    pod_affinity::{self, Namespaces, AffinityState},
+    pod_affinity::{self, AffinityState, Namespaces},
     preemption::{contains, priority, rank},
     spread::{self, SpreadState},
 };
-use k8s_openapi::api::core::v1::Pod;
-use std::{collections::BTreeMap, sync::Arc};
 
 /// Returns a minimal set of Pods whose eviction lets `pod` satisfy all inter-Pod constraints on
 /// `node`, sparing the most important ones. `None` if no such set exists.
@@ -22,9 +24,19 @@ pub fn find<'a>(
     namespaces: &Namespaces,
     claims: &Claims,
 ) -> Option<Vec<&'a Arc<Pod>>> {
-    let shares_claim = |other: &Pod| claims::names(pod).any(|name| claims::names(other).any(|used| used == name));
-    let may_block = |other: &Pod| pod_affinity::conflicts(pod, other, namespaces) || spread::competes(pod, other) || shares_claim(other);
-    let mut candidates: Vec<_> = node.placed.iter().copied().filter(|other| priority(other) < priority(pod) && may_block(other)).collect();
+    let shares_claim =
+        |other: &Pod| claims::names(pod).any(|name| claims::names(other).any(|used| used == name));
+    let may_block = |other: &Pod| {
+        pod_affinity::conflicts(pod, other, namespaces)
+            || spread::competes(pod, other)
+            || shares_claim(other)
+    };
+    let mut candidates: Vec<_> = node
+        .placed
+        .iter()
+        .copied()
+        .filter(|other| priority(other) < priority(pod) && may_block(other))
+        .collect();
     if candidates.is_empty() {
         return None;
     }
@@ -53,12 +65,15 @@ pub fn find<'a>(
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::{node, pod, schedule, describe};
     use serde_json::{Value, json};
+
+    use crate::tests::{describe, node, pod, schedule};
 
     /// Schedules a Pod of priority 5 beside Pods of the given priorities, which all match `app: a`.
     fn decide(mut incoming: Value, existing: &Value, priorities: &[i32]) -> String {
-        let create = |name: &str, spec: Value| pod(name, "1", "1", json!({"metadata": {"labels": {"app": "a"}}, "spec": spec}));
+        let create = |name: &str, spec: Value| {
+            pod(name, "1", "1", json!({"metadata": {"labels": {"app": "a"}}, "spec": spec}))
+        };
         let mut placed = vec![pod("bystander", "1", "1", json!({"spec": {"nodeName": "n"}}))];
         for priority in priorities {
             let mut spec = existing.clone();
@@ -66,13 +81,26 @@ mod tests {
             placed.push(create(&format!("p{priority}"), spec));
         }
         incoming["priority"] = json!(5);
-        describe(&schedule(&[node("n", "9", "9", 9, Value::Null)], &placed, &[create("new", incoming)], &[])).remove(0)
+        describe(&schedule(
+            &[node("n", "9", "9", 9, Value::Null)],
+            &placed,
+            &[create("new", incoming)],
+            &[],
+        ))
+        .remove(0)
     }
 
     #[test]
     fn anti_affinity_preempts_in_both_directions() {
-        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "a"}}});
-        let anti_affinity = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+        let term = json!({
+            "topologyKey": "kubernetes.io/hostname",
+            "labelSelector": {"matchLabels": {"app": "a"}},
+        });
+        let anti_affinity = json!({
+            "affinity": {
+                "podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]},
+            },
+        });
         assert_eq!(decide(anti_affinity.clone(), &json!({}), &[1, 2]), "new on n without p2,p1");
         assert_eq!(decide(json!({}), &anti_affinity, &[1]), "new on n without p1");
         assert!(decide(anti_affinity, &json!({}), &[1, 5]).starts_with("0/1 nodes"));
@@ -80,8 +108,16 @@ mod tests {
 
     #[test]
     fn a_spread_constraint_preempts_only_the_excess() {
-        let constraint = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "a"}},
-            "maxSkew": 2, "minDomains": 2, "whenUnsatisfiable": "DoNotSchedule"});
-        assert_eq!(decide(json!({"topologySpreadConstraints": [constraint]}), &json!({}), &[1, 2, 3]), "new on n without p2,p1");
+        let constraint = json!({
+            "topologyKey": "kubernetes.io/hostname",
+            "labelSelector": {"matchLabels": {"app": "a"}},
+            "maxSkew": 2,
+            "minDomains": 2,
+            "whenUnsatisfiable": "DoNotSchedule",
+        });
+        assert_eq!(
+            decide(json!({"topologySpreadConstraints": [constraint]}), &json!({}), &[1, 2, 3]),
+            "new on n without p2,p1"
+        );
     }
 }

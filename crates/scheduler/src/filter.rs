@@ -1,13 +1,15 @@
 //! Node filters: the hard constraints on placing a Pod, with kube-scheduler's failure reasons.
 
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use piecework_api::{affinity, host_port::HostPort, quantity::Quantity};
+
 use crate::{
     pod_affinity, preemption,
     requests::{self, Amounts, Demand},
     taint,
 };
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
-use piecework_api::{affinity, host_port::HostPort, quantity::Quantity};
-use std::sync::Arc;
 
 /// A node with its Pods and resource usage.
 #[derive(Clone)]
@@ -39,7 +41,9 @@ pub fn name(node: &Node) -> &str {
 impl<'a> NodeInfo<'a> {
     /// Creates the state of a node without Pods.
     pub fn new(node: &'a Node) -> Self {
-        let allocatable = requests::parse_amounts(node.status.as_ref().and_then(|status| status.allocatable.as_ref()));
+        let allocatable = requests::parse_amounts(
+            node.status.as_ref().and_then(|status| status.allocatable.as_ref()),
+        );
         NodeInfo {
             node,
             taints: taint::effective_taints(node),
@@ -96,7 +100,11 @@ impl<'a> NodeInfo<'a> {
             requests::add_one(&mut self.used, resource, negate(*amount));
         }
         for resource in ["cpu", "memory"] {
-            requests::add_one(&mut self.assumed, resource, negate(demand.scoring_request(resource)));
+            requests::add_one(
+                &mut self.assumed,
+                resource,
+                negate(demand.scoring_request(resource)),
+            );
         }
         for port in &demand.ports {
             if let Some(index) = self.ports.iter().position(|used| used == port) {
@@ -113,7 +121,8 @@ impl<'a> NodeInfo<'a> {
 
     fn lacks(&self, resource: &str, requested: Quantity) -> bool {
         let used = self.used.get(resource).copied().unwrap_or_default();
-        requested > Quantity::default() && used.plus(requested) > self.allocatable.get(resource).copied().unwrap_or_default()
+        requested > Quantity::default()
+            && used.plus(requested) > self.allocatable.get(resource).copied().unwrap_or_default()
     }
 
     fn has_port_conflict(&self, demand: &Demand) -> bool {
@@ -121,7 +130,8 @@ impl<'a> NodeInfo<'a> {
     }
 
     fn is_at_pod_limit(&self) -> bool {
-        Quantity::from_value(self.pods + 1) > self.allocatable.get("pods").copied().unwrap_or_default()
+        Quantity::from_value(self.pods + 1)
+            > self.allocatable.get("pods").copied().unwrap_or_default()
     }
 }
 
@@ -144,7 +154,8 @@ pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>) -> Optio
         return None;
     }
     let too_large = |(resource, requested): (&String, &Quantity)| {
-        *requested > Quantity::default() && *requested > node_info.allocatable.get(resource).copied().unwrap_or_default()
+        *requested > Quantity::default()
+            && *requested > node_info.allocatable.get(resource).copied().unwrap_or_default()
     };
     let resolvable = node_info.has_port_conflict(demand) || !demand.requests.iter().any(too_large);
     Some(Rejection { reasons, resolvable })
@@ -159,7 +170,11 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<Str
     if cordoned && !taint::is_tolerated(&taint::cordon(), tolerations) {
         return Some("node(s) were unschedulable".into());
     }
-    if spec.node_name.as_deref().is_some_and(|requested| !requested.is_empty() && requested != name(node_info.node)) {
+    if spec
+        .node_name
+        .as_deref()
+        .is_some_and(|requested| !requested.is_empty() && requested != name(node_info.node))
+    {
         return Some("node(s) didn't match the requested node name".into());
     }
     let hard = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");

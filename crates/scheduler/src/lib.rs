@@ -48,46 +48,35 @@ pub mod score;
 pub mod spread;
 pub mod taint;
 
-use claims::{VolumeChoice, Claims, Readiness};
-use filter::{Rejection, NodeInfo};
-use k8s_openapi::api::{
-    core::v1::{Node, Pod},
-    policy::v1::PodDisruptionBudget,
-};
-use piecework_api::pod::{has_terminated, node};
-use pod_affinity::{Namespaces, AffinityState};
-use pods::PlacedPod;
-use requests::Demand;
-use spread::SpreadState;
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
+use claims::{Claims, Readiness, VolumeChoice};
+use filter::{NodeInfo, Rejection};
+use k8s_openapi::api::{
+    core::v1::{Node, Pod},
+    policy::v1::PodDisruptionBudget,
+};
+use piecework_api::pod::{has_terminated, node};
+use pod_affinity::{AffinityState, Namespaces};
+use pods::PlacedPod;
+use requests::Demand;
+use spread::SpreadState;
+
 /// The outcome of scheduling one Pod.
 #[derive(Debug, Clone)]
 pub enum Decision {
     /// Bind the Pod to `node`.
-    Bind {
-        pod: Arc<Pod>,
-        node: String,
-    },
+    Bind { pod: Arc<Pod>, node: String },
     /// The Pod fits on `node`, but has unbound claims. Each claim gets the chosen volume, or a new
     /// one provisioned for this node, before the Pod is bound.
-    Select {
-        pod: Arc<Pod>,
-        node: String,
-        claims: Vec<VolumeChoice>,
-    },
+    Select { pod: Arc<Pod>, node: String, claims: Vec<VolumeChoice> },
     /// The Pod fits on `node` once the lower-priority `victims` have terminated, and is
     /// unschedulable until then. Victims already chosen for an earlier Pod are not listed again.
-    Preempt {
-        pod: Arc<Pod>,
-        node: String,
-        victims: Vec<Arc<Pod>>,
-        message: String,
-    },
+    Preempt { pod: Arc<Pod>, node: String, victims: Vec<Arc<Pod>>, message: String },
     /// No node fits. `message` goes into the Pod's condition and Event.
     Unschedulable {
         pod: Arc<Pod>,
@@ -100,7 +89,10 @@ pub enum Decision {
 impl Decision {
     /// Returns the Pod that the decision applies to.
     pub fn pod(&self) -> &Arc<Pod> {
-        let (Self::Bind { pod, .. } | Self::Select { pod, .. } | Self::Preempt { pod, .. } | Self::Unschedulable { pod, .. }) = self;
+        let (Self::Bind { pod, .. }
+        | Self::Select { pod, .. }
+        | Self::Preempt { pod, .. }
+        | Self::Unschedulable { pod, .. }) = self;
         pod
     }
 }
@@ -118,7 +110,8 @@ pub fn schedule(
     claims: &Claims,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Vec<Decision> {
-    let mut node_infos: BTreeMap<&str, NodeInfo<'_>> = nodes.iter().map(|node| (filter::name(node), NodeInfo::new(node))).collect();
+    let mut node_infos: BTreeMap<&str, NodeInfo<'_>> =
+        nodes.iter().map(|node| (filter::name(node), NodeInfo::new(node))).collect();
     for placed in placed {
         if let Some(node_info) = node_infos.get_mut(placed.node.as_str()) {
             node_info.place(&placed.pod, &placed.demand);
@@ -137,7 +130,11 @@ pub fn schedule(
         }
         let decision = decide(pod, &mut node_infos, namespaces, claims, &mut volumes, &mut search);
         if let Some(Decision::Select { claims, .. }) = &decision {
-            chosen.extend(claims.iter().filter_map(|(claim, _)| Some((namespace, claim.metadata.name.clone()?))));
+            chosen.extend(
+                claims
+                    .iter()
+                    .filter_map(|(claim, _)| Some((namespace, claim.metadata.name.clone()?))),
+            );
         }
         decision
     });
@@ -158,7 +155,12 @@ pub fn needs_scheduling(pod: &Pod) -> bool {
 }
 
 /// Rejection reasons that preemption can resolve.
-const RESOLVABLE_REASONS: [&str; 4] = [claims::READ_WRITE_ONCE_POD_CONFLICT, spread::MAX_SKEW_EXCEEDED, pod_affinity::ANTI_AFFINITY_CONFLICT, pod_affinity::EXISTING_ANTI_AFFINITY_CONFLICT];
+const RESOLVABLE_REASONS: [&str; 4] = [
+    claims::READ_WRITE_ONCE_POD_CONFLICT,
+    spread::MAX_SKEW_EXCEEDED,
+    pod_affinity::ANTI_AFFINITY_CONFLICT,
+    pod_affinity::EXISTING_ANTI_AFFINITY_CONFLICT,
+];
 
 /// Schedules one Pod. `volumes` holds the volumes assigned to earlier Pods in this round.
 fn decide<'a>(
@@ -169,12 +171,20 @@ fn decide<'a>(
     volumes: &mut BTreeSet<String>,
     search: &mut preemption::VictimSearch<'a>,
 ) -> Option<Decision> {
-    let unschedulable = |message, keeps_nomination| Some(Decision::Unschedulable { pod: pod.clone(), message, keeps_nomination });
+    let unschedulable = |message, keeps_nomination| {
+        Some(Decision::Unschedulable { pod: pod.clone(), message, keeps_nomination })
+    };
     if node_infos.is_empty() {
         return unschedulable("no nodes available to schedule pods".into(), false);
     }
     if let Some(field) = filter::unsupported_field(pod) {
-        return unschedulable(format!("0/{} nodes are available: {field} is not supported by this scheduler.", node_infos.len()), false);
+        return unschedulable(
+            format!(
+                "0/{} nodes are available: {field} is not supported by this scheduler.",
+                node_infos.len()
+            ),
+            false,
+        );
     }
     let demand = Demand::from_pod(pod);
     match claims.readiness(pod) {
@@ -182,7 +192,9 @@ fn decide<'a>(
         Readiness::Waiting => {
             let node_info = claims.selected_node(pod).and_then(|node| node_infos.get_mut(node))?;
             // If the selected node no longer fits, fall through to report the reason.
-            if filter::check_node(pod, &demand, node_info).is_none() && claims.find_volumes(pod, node_info.node, volumes).is_ok() {
+            if filter::check_node(pod, &demand, node_info).is_none()
+                && claims.find_volumes(pod, node_info.node, volumes).is_ok()
+            {
                 // Reserve the capacity so that later Pods in the queue cannot take it.
                 node_info.place(pod, &demand);
                 return None;
@@ -190,9 +202,14 @@ fn decide<'a>(
         }
         Readiness::Unschedulable(reason) => {
             let message = format!("0/{} nodes are available: {reason}.", node_infos.len());
-            return match search.choose(pod, &demand, node_infos, &BTreeSet::new(), |_| Ok(Vec::new())) {
+            return match search
+                .choose(pod, &demand, node_infos, &BTreeSet::new(), |_| Ok(Vec::new()))
+            {
                 Ok(_) => unschedulable(message, false),
-                Err(failure) => unschedulable(format!("{message} preemption: {}", failure.reason), failure.keeps_nomination),
+                Err(failure) => unschedulable(
+                    format!("{message} preemption: {}", failure.reason),
+                    failure.keeps_nomination,
+                ),
             };
         }
     }
@@ -200,16 +217,25 @@ fn decide<'a>(
     // are full.
     let neighbours = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
     let spread = LazyCell::new(|| SpreadState::new(pod, node_infos));
-    let claim_in_use = claims.has_exclusive_conflict(pod, node_infos).then_some(claims::READ_WRITE_ONCE_POD_CONFLICT);
+    let claim_in_use = claims
+        .has_exclusive_conflict(pod, node_infos)
+        .then_some(claims::READ_WRITE_ONCE_POD_CONFLICT);
     let check_placement = |node_info: &NodeInfo<'_>| {
         let storage = || claims.find_volumes(pod, node_info.node, volumes).err();
-        claim_in_use.or_else(storage).or_else(|| spread.rejection_reason(node_info)).or_else(|| neighbours.rejection_reason(node_info))
+        claim_in_use
+            .or_else(storage)
+            .or_else(|| spread.rejection_reason(node_info))
+            .or_else(|| neighbours.rejection_reason(node_info))
     };
     let (mut rejections, mut resolvable) = (ReasonCounts::default(), BTreeSet::new());
     let mut best: Option<(score::Score, &str)> = None;
     for (name, node_info) in node_infos.iter() {
-        let rejection = filter::check_node(pod, &demand, node_info)
-            .or_else(|| check_placement(node_info).map(|reason| Rejection { reasons: vec![reason.to_owned()], resolvable: RESOLVABLE_REASONS.contains(&reason) }));
+        let rejection = filter::check_node(pod, &demand, node_info).or_else(|| {
+            check_placement(node_info).map(|reason| Rejection {
+                reasons: vec![reason.to_owned()],
+                resolvable: RESOLVABLE_REASONS.contains(&reason),
+            })
+        });
         let Some(rejection) = rejection else {
             let candidate = (score::score(pod, &demand, node_info, &neighbours, &spread), *name);
             // Nodes are visited in name order, so ties go to the first name.
@@ -230,14 +256,23 @@ fn decide<'a>(
             // The same lookup succeeded during filtering.
             choices = claims.find_volumes(pod, node_info.node, volumes).unwrap_or_default();
         }
-        volumes.extend(choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()));
+        volumes.extend(
+            choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()),
+        );
         let (pod, node) = (pod.clone(), name.to_owned());
-        return Some(if choices.is_empty() { Decision::Bind { pod, node } } else { Decision::Select { pod, node, claims: choices } });
+        return Some(if choices.is_empty() {
+            Decision::Bind { pod, node }
+        } else {
+            Decision::Select { pod, node, claims: choices }
+        });
     }
     let message = rejections.into_message(node_infos.len());
     let find_blockers = |node_info: &NodeInfo<'a>| match check_placement(node_info) {
         None => Ok(Vec::new()),
-        Some(reason) if RESOLVABLE_REASONS.contains(&reason) && claims.find_volumes(pod, node_info.node, volumes).is_ok() => {
+        Some(reason)
+            if RESOLVABLE_REASONS.contains(&reason)
+                && claims.find_volumes(pod, node_info.node, volumes).is_ok() =>
+        {
             blockers::find(pod, node_info, node_infos, namespaces, claims).ok_or(reason)
         }
         Some(reason) => Err(reason),
@@ -252,8 +287,16 @@ fn decide<'a>(
         node_info.nominate(pod, &demand);
     }
     match victims {
-        Ok(victims) => Some(Decision::Preempt { pod: pod.clone(), node: victims.node.to_owned(), victims: victims.pods, message }),
-        Err(failure) => unschedulable(format!("{message} preemption: {}", failure.reason), failure.keeps_nomination),
+        Ok(victims) => Some(Decision::Preempt {
+            pod: pod.clone(),
+            node: victims.node.to_owned(),
+            victims: victims.pods,
+            message,
+        }),
+        Err(failure) => unschedulable(
+            format!("{message} preemption: {}", failure.reason),
+            failure.keeps_nomination,
+        ),
     }
 }
 
@@ -269,7 +312,8 @@ impl ReasonCounts {
     /// Formats the unschedulable message. Like upstream, sorts the entries as strings, including
     /// the leading count.
     pub(crate) fn into_message(self, nodes: usize) -> String {
-        let mut reasons: Vec<String> = self.0.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+        let mut reasons: Vec<String> =
+            self.0.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         reasons.sort();
         format!("0/{nodes} nodes are available: {}.", reasons.join(", "))
     }

@@ -2,24 +2,32 @@
 //!
 //! Rules that depend on a single node are in [`crate::filter`].
 
-use crate::{filter::NodeInfo, preemption::priority};
-use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
-use piecework_api::label_selector;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
+use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
+use piecework_api::label_selector;
+
+use crate::{filter::NodeInfo, preemption::priority};
+
 /// Rejection reason: the Pod's anti-affinity selects an existing Pod.
 pub const ANTI_AFFINITY_CONFLICT: &str = "node(s) didn't match pod anti-affinity rules";
 /// Rejection reason: an existing Pod's anti-affinity selects the Pod.
-pub const EXISTING_ANTI_AFFINITY_CONFLICT: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
+pub const EXISTING_ANTI_AFFINITY_CONFLICT: &str =
+    "node(s) didn't satisfy existing pods anti-affinity rules";
 
 /// All namespaces, sorted by name.
 pub type Namespaces = [Arc<Namespace>];
 
-fn namespace_labels<'a>(namespaces: &'a Namespaces, name: &str) -> Option<&'a BTreeMap<String, String>> {
-    let index = namespaces.binary_search_by_key(&Some(name), |namespace| namespace.metadata.name.as_deref()).ok()?;
+fn namespace_labels<'a>(
+    namespaces: &'a Namespaces,
+    name: &str,
+) -> Option<&'a BTreeMap<String, String>> {
+    let index = namespaces
+        .binary_search_by_key(&Some(name), |namespace| namespace.metadata.name.as_deref())
+        .ok()?;
     namespaces[index].metadata.labels.as_ref()
 }
 
@@ -44,14 +52,22 @@ fn terms(pod: &Pod, is_affinity: bool) -> (&[PodAffinityTerm], &[WeightedPodAffi
     let (required, preferred) = if is_affinity {
         let affinity = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
         (
-            affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_deref()),
-            affinity.and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.as_deref()),
+            affinity.and_then(|affinity| {
+                affinity.required_during_scheduling_ignored_during_execution.as_deref()
+            }),
+            affinity.and_then(|affinity| {
+                affinity.preferred_during_scheduling_ignored_during_execution.as_deref()
+            }),
         )
     } else {
         let affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
         (
-            affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_deref()),
-            affinity.and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.as_deref()),
+            affinity.and_then(|affinity| {
+                affinity.required_during_scheduling_ignored_during_execution.as_deref()
+            }),
+            affinity.and_then(|affinity| {
+                affinity.preferred_during_scheduling_ignored_during_execution.as_deref()
+            }),
         )
     };
     (required.unwrap_or_default(), preferred.unwrap_or_default())
@@ -65,7 +81,9 @@ pub fn has_required_anti_affinity(pod: &Pod) -> bool {
 
 /// Whether a required anti-affinity term of either Pod selects the other.
 pub fn conflicts(pod: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
-    let avoids = |owner: &Pod, target: &Pod| terms(owner, false).0.iter().any(|term| term_matches(term, owner, target, namespaces));
+    let avoids = |owner: &Pod, target: &Pod| {
+        terms(owner, false).0.iter().any(|term| term_matches(term, owner, target, namespaces))
+    };
     avoids(pod, other) || avoids(other, pod)
 }
 
@@ -73,10 +91,16 @@ pub fn conflicts(pod: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
 fn term_matches(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
     let namespace = other.metadata.namespace.as_deref().unwrap_or_default();
     let named = term.namespaces.iter().flatten().any(|name| name == namespace);
-    let same_namespace_only = term.namespaces.as_deref().unwrap_or_default().is_empty() && term.namespace_selector.is_none();
-    let selected =
-        term.namespace_selector.as_ref().is_some_and(|selector| label_selector::matches(Some(selector), namespace_labels(namespaces, namespace)));
-    if !(named || selected || (same_namespace_only && owner.metadata.namespace.as_deref().unwrap_or_default() == namespace)) {
+    let same_namespace_only = term.namespaces.as_deref().unwrap_or_default().is_empty()
+        && term.namespace_selector.is_none();
+    let selected = term.namespace_selector.as_ref().is_some_and(|selector| {
+        label_selector::matches(Some(selector), namespace_labels(namespaces, namespace))
+    });
+    if !(named
+        || selected
+        || (same_namespace_only
+            && owner.metadata.namespace.as_deref().unwrap_or_default() == namespace))
+    {
         return false;
     }
     // `api::strategy` merges `matchLabelKeys` and `mismatchLabelKeys` into the selector when the
@@ -99,12 +123,28 @@ pub fn required_peers<'a>(
 ) -> Vec<&'a Arc<Pod>> {
     let mut peers = Vec::new();
     for term in terms(pod, true).0 {
-        let matching = node_info.placed.iter().copied().filter(|other| term_matches(term, pod, other, namespaces));
-        let Some(peer) = matching.max_by_key(|other| (stays(other), priority(other))) else { continue };
+        let matching = node_info
+            .placed
+            .iter()
+            .copied()
+            .filter(|other| term_matches(term, pod, other, namespaces));
+        let Some(peer) = matching.max_by_key(|other| (stays(other), priority(other))) else {
+            continue;
+        };
         let key = term.topology_key.as_str();
-        let others = || node_infos.values().filter(|other| !std::ptr::eq(other.node, node_info.node) && other.label(key).is_some());
-        let has_peer = |other: &NodeInfo<'_>| other.placed.iter().any(|candidate| term_matches(term, pod, candidate, namespaces) && stays(candidate));
-        let has_peer_in_domain = others().filter(|other| other.label(key) == node_info.label(key)).any(has_peer);
+        let others = || {
+            node_infos.values().filter(|other| {
+                !std::ptr::eq(other.node, node_info.node) && other.label(key).is_some()
+            })
+        };
+        let has_peer = |other: &NodeInfo<'_>| {
+            other
+                .placed
+                .iter()
+                .any(|candidate| term_matches(term, pod, candidate, namespaces) && stays(candidate))
+        };
+        let has_peer_in_domain =
+            others().filter(|other| other.label(key) == node_info.label(key)).any(has_peer);
         let is_first = || term_matches(term, pod, pod, namespaces) && !others().any(has_peer);
         if !has_peer_in_domain && !is_first() {
             peers.push(peer);
@@ -115,36 +155,65 @@ pub fn required_peers<'a>(
 
 impl<'a> AffinityState<'a> {
     /// Evaluates the affinity terms of `pod` and of the existing Pods.
-    pub fn new(pod: &'a Pod, node_infos: &BTreeMap<&'a str, NodeInfo<'a>>, namespaces: &Namespaces) -> Self {
-        let ((affinity, preferred_affinity), (anti_affinity, preferred_anti_affinity)) = (terms(pod, true), terms(pod, false));
+    pub fn new(
+        pod: &'a Pod,
+        node_infos: &BTreeMap<&'a str, NodeInfo<'a>>,
+        namespaces: &Namespaces,
+    ) -> Self {
+        let ((affinity, preferred_affinity), (anti_affinity, preferred_anti_affinity)) =
+            (terms(pod, true), terms(pod, false));
         let mut result = AffinityState::default();
         for node_info in node_infos.values() {
             for existing in &node_info.anti_affinity_pods {
-                for term in terms(existing, false).0.iter().filter(|term| term_matches(term, existing, pod, namespaces)) {
-                    result.existing_anti_affinity.extend(node_info.label(&term.topology_key).map(|value| (term.topology_key.as_str(), value)));
+                for term in terms(existing, false)
+                    .0
+                    .iter()
+                    .filter(|term| term_matches(term, existing, pod, namespaces))
+                {
+                    result.existing_anti_affinity.extend(
+                        node_info
+                            .label(&term.topology_key)
+                            .map(|value| (term.topology_key.as_str(), value)),
+                    );
                 }
             }
         }
         for term in affinity {
             let mut domains = BTreeSet::new();
-            for node_info in node_infos.values().filter(|node_info| node_info.placed.iter().any(|other| term_matches(term, pod, other, namespaces))) {
+            for node_info in node_infos.values().filter(|node_info| {
+                node_info.placed.iter().any(|other| term_matches(term, pod, other, namespaces))
+            }) {
                 domains.extend(node_info.label(&term.topology_key));
             }
             let first = domains.is_empty() && term_matches(term, pod, pod, namespaces);
             result.affinity.push((&term.topology_key, (!first).then_some(domains)));
         }
         for term in anti_affinity {
-            for node_info in node_infos.values().filter(|node_info| node_info.placed_and_nominated().any(|other| term_matches(term, pod, other, namespaces))) {
-                result.anti_affinity.extend(node_info.label(&term.topology_key).map(|value| (term.topology_key.as_str(), value)));
+            for node_info in node_infos.values().filter(|node_info| {
+                node_info
+                    .placed_and_nominated()
+                    .any(|other| term_matches(term, pod, other, namespaces))
+            }) {
+                result.anti_affinity.extend(
+                    node_info
+                        .label(&term.topology_key)
+                        .map(|value| (term.topology_key.as_str(), value)),
+                );
             }
         }
         for (soft, sign) in [(preferred_affinity, 1), (preferred_anti_affinity, -1)] {
             for weighted in soft {
                 let term = &weighted.pod_affinity_term;
                 for node_info in node_infos.values() {
-                    let count = node_info.placed.iter().filter(|other| term_matches(term, pod, other, namespaces)).count();
+                    let count = node_info
+                        .placed
+                        .iter()
+                        .filter(|other| term_matches(term, pod, other, namespaces))
+                        .count();
                     if let Some(value) = node_info.label(&term.topology_key) {
-                        let weight = i64::from(weighted.weight) * sign * i64::try_from(count).unwrap_or(i64::MAX);
+                        let weight = i64::from(weighted.weight)
+                            * sign
+                            * i64::try_from(count).unwrap_or(i64::MAX);
                         *result.weights.entry((&term.topology_key, value)).or_default() += weight;
                     }
                 }
@@ -155,9 +224,13 @@ impl<'a> AffinityState<'a> {
 
     /// Returns the reason why the node violates a required term, if it does.
     pub fn rejection_reason(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
-        let in_any = |domains: &BTreeSet<Domain<'_>>| domains.iter().any(|(key, value)| node_info.label(key) == Some(value));
+        let in_any = |domains: &BTreeSet<Domain<'_>>| {
+            domains.iter().any(|(key, value)| node_info.label(key) == Some(value))
+        };
         let satisfies_term = |(key, domains): &(&str, Option<BTreeSet<&str>>)| {
-            node_info.label(key).is_some_and(|value| domains.as_ref().is_none_or(|domains| domains.contains(value)))
+            node_info
+                .label(key)
+                .is_some_and(|value| domains.as_ref().is_none_or(|domains| domains.contains(value)))
         };
         if !self.affinity.iter().all(satisfies_term) {
             Some("node(s) didn't match pod affinity rules")
@@ -172,6 +245,10 @@ impl<'a> AffinityState<'a> {
 
     /// Sum of the weights of preferred terms.
     pub fn preference(&self, node_info: &NodeInfo<'_>) -> i64 {
-        self.weights.iter().filter(|((key, value), _)| node_info.label(key) == Some(value)).map(|(_, weight)| weight).sum()
+        self.weights
+            .iter()
+            .filter(|((key, value), _)| node_info.label(key) == Some(value))
+            .map(|(_, weight)| weight)
+            .sum()
     }
 }

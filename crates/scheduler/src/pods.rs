@@ -3,10 +3,12 @@
 //! It always equals an index rebuilt from the latest version of every Pod. Terminal Pods are left
 //! out.
 
-use crate::{queue::Queue, requests::Demand, needs_scheduling};
+use std::{collections::BTreeMap, sync::Arc};
+
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::{has_terminated, node as node_of};
-use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{needs_scheduling, queue::Queue, requests::Demand};
 
 /// A Pod that uses a node's capacity.
 #[derive(Debug, Clone, PartialEq)]
@@ -55,11 +57,24 @@ impl PodIndex {
         if needs_scheduling(pod) {
             self.queue.insert(pod);
         }
-        let same_pending = |old: &Arc<Pod>, new: &Arc<Pod>| old.metadata.labels == new.metadata.labels && old.spec == new.spec;
-        let waiting = update_entry(&mut self.waiting, uid(pod), needs_scheduling(pod).then(|| pod.clone()), same_pending);
-        let same_placed =
-            |old: &Arc<PlacedPod>, new: &Arc<PlacedPod>| topology_inputs(&old.pod) == topology_inputs(&new.pod) && old.demand == new.demand;
-        let placed = update_entry(&mut self.placed, uid(pod), PlacedPod::from_pod(pod).map(Arc::new), same_placed);
+        let same_pending = |old: &Arc<Pod>, new: &Arc<Pod>| {
+            old.metadata.labels == new.metadata.labels && old.spec == new.spec
+        };
+        let waiting = update_entry(
+            &mut self.waiting,
+            uid(pod),
+            needs_scheduling(pod).then(|| pod.clone()),
+            same_pending,
+        );
+        let same_placed = |old: &Arc<PlacedPod>, new: &Arc<PlacedPod>| {
+            topology_inputs(&old.pod) == topology_inputs(&new.pod) && old.demand == new.demand
+        };
+        let placed = update_entry(
+            &mut self.placed,
+            uid(pod),
+            PlacedPod::from_pod(pod).map(Arc::new),
+            same_placed,
+        );
         waiting || placed
     }
 
@@ -83,7 +98,12 @@ fn uid(pod: &Pod) -> &str {
 }
 
 /// Inserts, replaces or removes an entry. Returns whether it changed.
-fn update_entry<T>(map: &mut BTreeMap<String, T>, uid: &str, value: Option<T>, same: impl Fn(&T, &T) -> bool) -> bool {
+fn update_entry<T>(
+    map: &mut BTreeMap<String, T>,
+    uid: &str,
+    value: Option<T>,
+    same: impl Fn(&T, &T) -> bool,
+) -> bool {
     let Some(value) = value else { return map.remove(uid).is_some() };
     match map.get_mut(uid) {
         Some(old) => {
@@ -120,7 +140,8 @@ mod tests {
     fn pod(uid: usize, state: &Value, cpu: u8) -> Arc<Pod> {
         let mut value = state.clone();
         value["metadata"] = json!({"uid": uid.to_string()});
-        value["spec"]["containers"] = json!([{"name": "c", "resources": {"requests": {"cpu": cpu.to_string()}}}]);
+        value["spec"]["containers"] =
+            json!([{"name": "c", "resources": {"requests": {"cpu": cpu.to_string()}}}]);
         Arc::new(piecework_codec::from_value(value).unwrap())
     }
 
@@ -135,13 +156,18 @@ mod tests {
                 (0, 1) => "placed",
                 _ => "nothing",
             };
-            assert_eq!((actual, changed, changed_again, pods.remove(&pod)), (expected, expected != "nothing", false, expected != "nothing"), "{state}");
+            assert_eq!(
+                (actual, changed, changed_again, pods.remove(&pod)),
+                (expected, expected != "nothing", false, expected != "nothing"),
+                "{state}"
+            );
         }
     }
 
     #[test]
     fn update_reports_only_relevant_changes() {
-        let waiting = json!({"metadata": {"uid": "1", "labels": {"app": "a"}}, "spec": {"containers": []}});
+        let waiting =
+            json!({"metadata": {"uid": "1", "labels": {"app": "a"}}, "spec": {"containers": []}});
         let mut placed = waiting.clone();
         placed["spec"]["nodeName"] = json!("n");
         // (Pod, changed field, new value, affects scheduling)
@@ -150,9 +176,19 @@ mod tests {
             (&waiting, "/spec/nodeSelector", json!({"disk": "yes"}), true),
             (&waiting, "/metadata/labels", json!({"app": "b"}), true),
             (&waiting, "/metadata/annotations", json!({"look": "now"}), false),
-            (&waiting, "/status", json!({"conditions": [{"type": "PodScheduled", "status": "False"}]}), false),
+            (
+                &waiting,
+                "/status",
+                json!({"conditions": [{"type": "PodScheduled", "status": "False"}]}),
+                false,
+            ),
             (&placed, "/metadata/labels", json!({"app": "b"}), true),
-            (&placed, "/spec/containers", json!([{"name": "c", "resources": {"requests": {"cpu": "1"}}}]), true),
+            (
+                &placed,
+                "/spec/containers",
+                json!([{"name": "c", "resources": {"requests": {"cpu": "1"}}}]),
+                true,
+            ),
             (&placed, "/spec/tolerations", json!([{"operator": "Exists"}]), false),
             (&placed, "/status", json!({"phase": "Running"}), false),
         ];
@@ -170,7 +206,12 @@ mod tests {
     proptest! {
         /// A state of `None` deletes the Pod.
         #[test]
-        fn incremental_index_matches_rebuilt_index(changes in prop::collection::vec((0usize..5, prop::option::of((0usize..7, 0u8..3))), 0..60)) {
+        fn incremental_index_matches_rebuilt_index(
+            changes in prop::collection::vec(
+                (0usize..5, prop::option::of((0usize..7, 0u8..3))),
+                0..60
+            )
+        ) {
             let (mut incremental, mut live) = (PodIndex::default(), BTreeMap::new());
             for (uid, state) in changes {
                 match state {

@@ -3,21 +3,23 @@
 //! The search minimizes disruption budget violations first, then the priority and number of
 //! victims. Victims always have a strictly lower priority than the preemptor.
 
-use crate::{
-    ReasonCounts,
-    filter::{self, NodeInfo},
-    pod_affinity::{self, Namespaces},
-    requests::Demand,
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
+
 use k8s_openapi::{
     api::{core::v1::Pod, policy::v1::PodDisruptionBudget},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{label_selector, pod::condition};
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+
+use crate::{
+    ReasonCounts,
+    filter::{self, NodeInfo},
+    pod_affinity::{self, Namespaces},
+    requests::Demand,
 };
 
 /// The reason in the `DisruptionTarget` condition of a preempted Pod.
@@ -53,17 +55,32 @@ pub fn nominated_node(pod: &Pod) -> Option<&str> {
 }
 
 fn is_being_preempted(pod: &Pod) -> bool {
-    let preempted = condition(pod, "DisruptionTarget").is_some_and(|condition| condition.status == "True" && condition.reason.as_deref() == Some(REASON));
+    let preempted = condition(pod, "DisruptionTarget").is_some_and(|condition| {
+        condition.status == "True" && condition.reason.as_deref() == Some(REASON)
+    });
     preempted && pod.metadata.deletion_timestamp.is_some()
 }
 
 /// Returns why the Pod may not preempt: its policy forbids it, or a victim is still terminating on
 /// its nominated node. A nominated node that is no longer suitable is ignored.
-fn ineligibility_reason(pod: &Pod, node_infos: &BTreeMap<&str, NodeInfo<'_>>, resolvable: &BTreeSet<&str>) -> Option<&'static str> {
-    let has_terminating_victim = |node_info: &NodeInfo<'_>| node_info.placed.iter().any(|other| priority(other) < priority(pod) && is_being_preempted(other));
+fn ineligibility_reason(
+    pod: &Pod,
+    node_infos: &BTreeMap<&str, NodeInfo<'_>>,
+    resolvable: &BTreeSet<&str>,
+) -> Option<&'static str> {
+    let has_terminating_victim = |node_info: &NodeInfo<'_>| {
+        node_info
+            .placed
+            .iter()
+            .any(|other| priority(other) < priority(pod) && is_being_preempted(other))
+    };
     if pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
         Some("not eligible due to preemptionPolicy=Never.")
-    } else if nominated_node(pod).filter(|node| resolvable.contains(node)).and_then(|node| node_infos.get(node)).is_some_and(has_terminating_victim) {
+    } else if nominated_node(pod)
+        .filter(|node| resolvable.contains(node))
+        .and_then(|node| node_infos.get(node))
+        .is_some_and(has_terminating_victim)
+    {
         Some("not eligible due to a terminating pod on the nominated node.")
     } else {
         None
@@ -84,7 +101,12 @@ pub struct VictimSearch<'a> {
 impl<'a> VictimSearch<'a> {
     /// Starts the search for a new round.
     pub fn new(budgets: &'a [Arc<PodDisruptionBudget>], namespaces: &'a Namespaces) -> Self {
-        VictimSearch { budgets, namespaces, chosen: BTreeSet::new(), failure_cache: BTreeMap::new() }
+        VictimSearch {
+            budgets,
+            namespaces,
+            chosen: BTreeSet::new(),
+            failure_cache: BTreeMap::new(),
+        }
     }
 
     /// Chooses the `resolvable` node on which preemption costs least. `find_blockers` returns the
@@ -113,21 +135,28 @@ impl<'a> VictimSearch<'a> {
                 continue;
             }
             // `find_blockers` may scan every Pod in the cluster, so call it last.
-            let candidate = self.evaluate_node(name, pod, demand, node_info, node_infos, &[]).and_then(|candidate| match find_blockers(node_info) {
-                Ok(blockers) if blockers.is_empty() => Ok(candidate),
-                Ok(blockers) => self.evaluate_node(name, pod, demand, node_info, node_infos, &blockers),
-                Err(reason) => Err(vec![reason.to_owned()]),
-            });
+            let candidate = self
+                .evaluate_node(name, pod, demand, node_info, node_infos, &[])
+                .and_then(|candidate| match find_blockers(node_info) {
+                    Ok(blockers) if blockers.is_empty() => Ok(candidate),
+                    Ok(blockers) => {
+                        self.evaluate_node(name, pod, demand, node_info, node_infos, &blockers)
+                    }
+                    Err(reason) => Err(vec![reason.to_owned()]),
+                });
             match candidate {
                 Ok(candidate) => candidates.push((*name, candidate)),
-                Err(node_reasons) => node_reasons.into_iter().for_each(|reason| reasons.add(reason)),
+                Err(node_reasons) => {
+                    node_reasons.into_iter().for_each(|reason| reasons.add(reason))
+                }
             }
         }
         let cost = |(name, Candidate { pods, violations }): &(&'a str, Candidate<'a>)| {
             let pods: Vec<&&Arc<Pod>> = pods.iter().filter(|pod| !terminates_soon(pod)).collect();
             let highest = pods.iter().map(|pod| priority(pod)).max();
             // Offset negative priorities so that adding a victim never lowers the cost.
-            let sum: i64 = pods.iter().map(|pod| i64::from(priority(pod)) + i64::from(i32::MAX) + 1).sum();
+            let sum: i64 =
+                pods.iter().map(|pod| i64::from(priority(pod)) + i64::from(i32::MAX) + 1).sum();
             // Prefer the node whose highest-priority victim started last, which loses the least
             // work.
             let latest = Reverse(pods.first().map(|pod| start_order(pod)));
@@ -135,13 +164,16 @@ impl<'a> VictimSearch<'a> {
         };
         match candidates.into_iter().min_by_key(cost) {
             Some((node, candidate)) => {
-                let new_victims = candidate
-                    .pods
-                    .into_iter()
-                    .filter(|pod| self.chosen.insert((pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref())));
+                let new_victims = candidate.pods.into_iter().filter(|pod| {
+                    self.chosen
+                        .insert((pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref()))
+                });
                 Ok(Victims { node, pods: new_victims.cloned().collect() })
             }
-            None => Err(NoVictims { reason: reasons.into_message(node_infos.len()), keeps_nomination: false }),
+            None => Err(NoVictims {
+                reason: reasons.into_message(node_infos.len()),
+                keeps_nomination: false,
+            }),
         }
     }
 
@@ -158,15 +190,23 @@ impl<'a> VictimSearch<'a> {
         if node_info.lowest_priority >= priority(pod) {
             return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
         }
-        if let Some((.., reasons)) = self.failure_cache.get(node).filter(|(cached_priority, cached_demand, _)| *cached_priority == priority(pod) && cached_demand == demand) {
+        if let Some((.., reasons)) =
+            self.failure_cache.get(node).filter(|(cached_priority, cached_demand, _)| {
+                *cached_priority == priority(pod) && cached_demand == demand
+            })
+        {
             return Err(reasons.clone());
         }
         let stays = |other: &Pod| {
             let name = (other.metadata.namespace.as_deref(), other.metadata.name.as_deref());
-            other.metadata.deletion_timestamp.is_none() && !self.chosen.contains(&name) && !contains(blockers, other)
+            other.metadata.deletion_timestamp.is_none()
+                && !self.chosen.contains(&name)
+                && !contains(blockers, other)
         };
-        let required_peers = pod_affinity::required_peers(pod, node_info, node_infos, self.namespaces, stays);
-        let result = select_victims(pod, demand, node_info, &required_peers, blockers, self.budgets);
+        let required_peers =
+            pod_affinity::required_peers(pod, node_info, node_infos, self.namespaces, stays);
+        let result =
+            select_victims(pod, demand, node_info, &required_peers, blockers, self.budgets);
         if let (Err(reasons), true) = (&result, required_peers.is_empty()) {
             self.failure_cache.insert(node, (priority(pod), demand.clone(), reasons.clone()));
         }
@@ -197,16 +237,25 @@ fn start_order(pod: &Pod) -> StartOrder<'_> {
 /// Returns a sort key that puts the most important Pod first: highest priority, then earliest
 /// start.
 pub(crate) fn rank(pod: &Pod) -> (Reverse<i32>, StartOrder<'_>, Option<&str>, Option<&str>) {
-    (Reverse(priority(pod)), start_order(pod), pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref())
+    (
+        Reverse(priority(pod)),
+        start_order(pod),
+        pod.metadata.namespace.as_deref(),
+        pod.metadata.name.as_deref(),
+    )
 }
 
 /// Returns, for each Pod, whether evicting it in this order violates a disruption budget.
 fn budget_violations(pods: &[&Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bool> {
-    let allowed = |budget: &PodDisruptionBudget| budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0);
+    let allowed = |budget: &PodDisruptionBudget| {
+        budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0)
+    };
     let mut remaining: Vec<i32> = budgets.iter().map(|budget| allowed(budget)).collect();
     let mut is_protected = |pod: &Pod| {
         let mut protected = false;
-        for (_, remaining) in budgets.iter().zip(&mut remaining).filter(|(budget, _)| consumes_budget(budget, pod)) {
+        for (_, remaining) in
+            budgets.iter().zip(&mut remaining).filter(|(budget, _)| consumes_budget(budget, pod))
+        {
             *remaining -= 1;
             protected |= *remaining < 0;
         }
@@ -216,7 +265,8 @@ fn budget_violations(pods: &[&Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -
 }
 
 fn terminates_soon(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_grace_period_seconds.unwrap_or(0) <= MAX_AWAITED_GRACE_SECONDS
+    pod.metadata.deletion_timestamp.is_some()
+        && pod.metadata.deletion_grace_period_seconds.unwrap_or(0) <= MAX_AWAITED_GRACE_SECONDS
 }
 
 /// Returns whether evicting the Pod decrements the budget. Terminating Pods and approved evictions
@@ -227,7 +277,9 @@ fn consumes_budget(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     budget.metadata.namespace == pod.metadata.namespace
         && pod.metadata.deletion_timestamp.is_none()
         && label_selector::matches(selector, pod.metadata.labels.as_ref())
-        && !granted.is_some_and(|granted| pod.metadata.name.as_ref().is_some_and(|name| granted.contains_key(name)))
+        && !granted.is_some_and(|granted| {
+            pod.metadata.name.as_ref().is_some_and(|name| granted.contains_key(name))
+        })
 }
 
 /// Selects a minimal set of lower-priority Pods whose removal makes `pod` fit.
@@ -247,8 +299,12 @@ fn select_victims<'a>(
     blockers: &[&Arc<Pod>],
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Result<Candidate<'a>, Vec<String>> {
-    let is_preemptible = |other: &&Arc<Pod>| priority(other) < priority(pod) && (contains(blockers, other) || !contains(required_peers, other));
-    let mut lower: Vec<&'a Arc<Pod>> = node_info.placed.iter().copied().filter(is_preemptible).collect();
+    let is_preemptible = |other: &&Arc<Pod>| {
+        priority(other) < priority(pod)
+            && (contains(blockers, other) || !contains(required_peers, other))
+    };
+    let mut lower: Vec<&'a Arc<Pod>> =
+        node_info.placed.iter().copied().filter(is_preemptible).collect();
     let mut simulated = node_info.clone();
     lower.iter().for_each(|other| simulated.release(&Demand::from_pod(other)));
     let shortages = filter::check_resources(demand, &simulated);

@@ -6,15 +6,17 @@
 //! If one Pod of a group fits nowhere, neither does the rest of the group, so thousands of
 //! unschedulable Pods do not block other groups.
 
-use crate::{Decision, claims, preemption, requests::Demand};
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
-use piecework_codec::Codec;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
 };
+
+use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
+use piecework_codec::Codec;
+
+use crate::{Decision, claims, preemption, requests::Demand};
 
 /// The minimum number of Pods that a group contributes to the head of the queue.
 pub const MIN_PODS_PER_GROUP: usize = 2;
@@ -54,17 +56,30 @@ impl Signature {
         let mut hasher = DefaultHasher::new();
         // A nominated Pod gets its own group, because its reservation only applies in rounds that
         // include it.
-        preemption::nominated_node(pod).map(|_| (&pod.metadata.namespace, &pod.metadata.name)).hash(&mut hasher);
+        preemption::nominated_node(pod)
+            .map(|_| (&pod.metadata.namespace, &pod.metadata.name))
+            .hash(&mut hasher);
         Demand::from_pod(pod).hash(&mut hasher);
         claims::keys(pod).for_each(|claim| claim.hash(&mut hasher));
         if let Some(spec) = &pod.spec {
-            (spec.priority, &spec.preemption_policy, &spec.node_selector, spec.resource_claims.is_some()).hash(&mut hasher);
+            (
+                spec.priority,
+                &spec.preemption_policy,
+                &spec.node_selector,
+                spec.resource_claims.is_some(),
+            )
+                .hash(&mut hasher);
             for toleration in spec.tolerations.iter().flatten() {
-                (&toleration.key, &toleration.operator, &toleration.value, &toleration.effect).hash(&mut hasher);
+                (&toleration.key, &toleration.operator, &toleration.value, &toleration.effect)
+                    .hash(&mut hasher);
             }
             if spec.affinity.is_some() || spec.topology_spread_constraints.is_some() {
                 let affinity = spec.affinity.as_ref().map(|affinity| affinity.to_json().ok());
-                let spread = spec.topology_spread_constraints.iter().flatten().map(|constraint| constraint.to_json().ok());
+                let spread = spec
+                    .topology_spread_constraints
+                    .iter()
+                    .flatten()
+                    .map(|constraint| constraint.to_json().ok());
                 (&pod.metadata.namespace, affinity, Vec::from_iter(spread)).hash(&mut hasher);
             }
         }
@@ -106,7 +121,11 @@ impl Queue {
         self.update_group(Signature::from_pod(pod), |group| group.remove(&position));
     }
 
-    fn update_group<T>(&mut self, signature: Signature, change: impl FnOnce(&mut OrderedPods) -> T) {
+    fn update_group<T>(
+        &mut self,
+        signature: Signature,
+        change: impl FnOnce(&mut OrderedPods) -> T,
+    ) {
         let group = self.groups.entry(signature).or_default();
         if let Some(first) = group.keys().next() {
             self.group_heads.remove(first);
@@ -120,23 +139,33 @@ impl Queue {
 
     /// Returns a round with every Pod. `is_pending` filters out Pods that have just been bound.
     pub fn all(&self, is_pending: impl Fn(&Pod) -> bool) -> Round {
-        Round { pods: self.all.values().filter(|pod| is_pending(pod)).cloned().collect(), truncated_groups: Vec::new() }
+        Round {
+            pods: self.all.values().filter(|pod| is_pending(pod)).cloned().collect(),
+            truncated_groups: Vec::new(),
+        }
     }
 
     /// Returns a round with the first `size` Pods, plus up to about `size` more from the front of
     /// the earliest groups. See [`Queue::all`] for `is_pending`.
     pub fn head(&self, size: usize, is_pending: impl Fn(&Pod) -> bool) -> Round {
-        let Some((cutoff, _)) = self.all.iter().filter(|(_, pod)| is_pending(pod)).nth(size) else { return self.all(is_pending) };
+        let Some((cutoff, _)) = self.all.iter().filter(|(_, pod)| is_pending(pod)).nth(size) else {
+            return self.all(is_pending);
+        };
         let share = (size / self.groups.len()).max(MIN_PODS_PER_GROUP);
-        let (mut selected, mut truncated_groups) = (Vec::<(&Position, &Arc<Pod>)>::new(), Vec::new());
+        let (mut selected, mut truncated_groups) =
+            (Vec::<(&Position, &Arc<Pod>)>::new(), Vec::new());
         for (index, (first, signature)) in self.group_heads.iter().enumerate() {
             if first >= cutoff && index * share >= size {
                 selected.retain(|(position, _)| *position < first);
                 break;
             }
-            for (index_in_group, (position, pod)) in self.groups[signature].iter().filter(|(_, pod)| is_pending(pod)).enumerate() {
+            for (index_in_group, (position, pod)) in
+                self.groups[signature].iter().filter(|(_, pod)| is_pending(pod)).enumerate()
+            {
                 if position >= cutoff && index_in_group >= share {
-                    truncated_groups.extend(selected.last().map(|(_, last)| (Arc::clone(last), position.clone())));
+                    truncated_groups.extend(
+                        selected.last().map(|(_, last)| (Arc::clone(last), position.clone())),
+                    );
                     break;
                 }
                 selected.push((position, pod));
@@ -151,9 +180,20 @@ impl Round {
     /// next round.
     pub fn retain_conclusive(&self, mut decisions: Vec<Decision>) -> Vec<Decision> {
         let fits_nowhere = |last: &Arc<Pod>| {
-            decisions.iter().any(|decision| matches!(decision, Decision::Unschedulable { pod, .. } if Arc::ptr_eq(pod, last)))
+            decisions.iter().any(|decision| {
+                matches!(
+                    decision,
+                    Decision::Unschedulable { pod, .. } if Arc::ptr_eq(pod, last)
+                )
+            })
         };
-        if let Some(end) = self.truncated_groups.iter().filter(|(last, _)| !fits_nowhere(last)).map(|(_, next)| next).min() {
+        if let Some(end) = self
+            .truncated_groups
+            .iter()
+            .filter(|(last, _)| !fits_nowhere(last))
+            .map(|(_, next)| next)
+            .min()
+        {
             decisions.retain(|decision| Position::from_pod(decision.pod()) < *end);
         }
         decisions
@@ -166,7 +206,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::tests::{node, pod, schedule, describe};
+    use crate::tests::{describe, node, pod, schedule};
 
     fn queue(pods: &[Arc<Pod>]) -> Queue {
         let mut queue = Queue::default();
@@ -176,34 +216,49 @@ mod tests {
 
     /// Schedules the round on a node with `cpu` CPUs.
     fn bindings(round: &Round, cpu: u8) -> Vec<String> {
-        let mut decisions = round.retain_conclusive(schedule(&[node("n", &cpu.to_string(), "1Gi", 100, json!({}))], &[], &round.pods, &[]));
+        let mut decisions = round.retain_conclusive(schedule(
+            &[node("n", &cpu.to_string(), "1Gi", 100, json!({}))],
+            &[],
+            &round.pods,
+            &[],
+        ));
         decisions.retain(|decision| matches!(decision, Decision::Bind { .. }));
         describe(&decisions)
     }
 
     fn pods_requesting(cpus: impl IntoIterator<Item = u8>) -> Vec<Arc<Pod>> {
-        cpus.into_iter().enumerate().map(|(index, cpu)| pod(&index.to_string(), &cpu.to_string(), "0", json!({}))).collect()
+        cpus.into_iter()
+            .enumerate()
+            .map(|(index, cpu)| pod(&index.to_string(), &cpu.to_string(), "0", json!({})))
+            .collect()
     }
 
     #[test]
     fn unschedulable_backlog_does_not_block_other_pods() {
-        let head = queue(&pods_requesting([9; 500].into_iter().chain([8; 500]).chain([1]))).head(8, |_| true);
+        let head = queue(&pods_requesting([9; 500].into_iter().chain([8; 500]).chain([1])))
+            .head(8, |_| true);
         assert_eq!((head.pods.len(), bindings(&head, 2)), (11, vec!["1000 on n".to_owned()]));
     }
 
     #[test]
     fn schedulable_group_is_not_overtaken() {
         let queue = queue(&pods_requesting([2, 2, 2, 2, 2, 1]));
-        assert_eq!(bindings(&queue.head(4, |_| true), 10), ["0 on n", "1 on n", "2 on n", "3 on n"]);
+        assert_eq!(
+            bindings(&queue.head(4, |_| true), 10),
+            ["0 on n", "1 on n", "2 on n", "3 on n"]
+        );
         let is_pending = |pod: &Pod| pod.metadata.name.as_deref() >= Some("4");
         assert_eq!(bindings(&queue.head(4, is_pending), 2), ["4 on n"]);
     }
 
     #[test]
     fn groups_pods_by_requirements() {
-        let groups = |patch: &Value| queue(&[pod("a", "1", "1", json!({})), pod("b", "1", "1", patch.clone())]).groups.len();
+        let groups = |patch: &Value| {
+            queue(&[pod("a", "1", "1", json!({})), pod("b", "1", "1", patch.clone())]).groups.len()
+        };
         let claim = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
-        let spread = json!([{"maxSkew": 1, "topologyKey": "k", "whenUnsatisfiable": "DoNotSchedule"}]);
+        let spread =
+            json!([{"maxSkew": 1, "topologyKey": "k", "whenUnsatisfiable": "DoNotSchedule"}]);
         for (patch, expected) in [
             (json!({"metadata": {"namespace": "other", "labels": {"job-name": "b"}}}), 1),
             (json!({"spec": {"hostname": "b", "volumes": [{"name": "v", "emptyDir": {}}]}}), 1),
@@ -226,7 +281,10 @@ mod tests {
             cpus in prop::collection::vec(1u8..7, 0..30), size in 1usize..16, capacity in 0u8..30,
         ) {
             let queue = queue(&pods_requesting(cpus));
-            let (head, all) = (bindings(&queue.head(size, |_| true), capacity), bindings(&queue.all(|_| true), capacity));
+            let (head, all) = (
+                bindings(&queue.head(size, |_| true), capacity),
+                bindings(&queue.all(|_| true), capacity)
+            );
             prop_assert!(all.starts_with(&head), "{head:?} {all:?}");
             if size >= MIN_PODS_PER_GROUP * queue.groups.len() {
                 prop_assert_eq!(head.is_empty(), all.is_empty());

@@ -2,16 +2,17 @@
 //!
 //! The API server rejects malformed quantities, so they are treated as zero here.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::{
     api::core::v1::{Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity as RawQuantity,
 };
-use piecework_api::pod::is_sidecar;
 use piecework_api::{
     host_port::{self, HostPort},
+    pod::is_sidecar,
     quantity::Quantity,
 };
-use std::collections::BTreeMap;
 
 /// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
@@ -30,7 +31,11 @@ pub struct Demand {
 
 /// Parses a resource list.
 pub fn parse_amounts(quantities: Option<&BTreeMap<String, RawQuantity>>) -> Amounts {
-    quantities.into_iter().flatten().map(|(name, text)| (name.clone(), Quantity::parse(&text.0).unwrap_or_default())).collect()
+    quantities
+        .into_iter()
+        .flatten()
+        .map(|(name, text)| (name.clone(), Quantity::parse(&text.0).unwrap_or_default()))
+        .collect()
 }
 
 /// Returns the requests, falling back to limits as API defaulting does.
@@ -75,7 +80,9 @@ impl Demand {
             // Only this container's resources matter here. The sidecars' other resources are added
             // to `running` below.
             let mut current = requests(container.resources.as_ref());
-            current.iter_mut().for_each(|(name, amount)| *amount = amount.plus(sidecars.get(name).copied().unwrap_or_default()));
+            current.iter_mut().for_each(|(name, amount)| {
+                *amount = amount.plus(sidecars.get(name).copied().unwrap_or_default())
+            });
             merge_max(&mut peak, &current);
             if is_sidecar(container) {
                 sidecars.extend(current);

@@ -1,9 +1,11 @@
 //! Filters and scores nodes by topology spread constraints.
 
-use crate::{filter::NodeInfo, taint};
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 use piecework_api::{affinity, label_selector};
-use std::collections::BTreeMap;
+
+use crate::{filter::NodeInfo, taint};
 
 /// Rejection reason: the node's domain has too many matching Pods.
 pub const MAX_SKEW_EXCEEDED: &str = "node(s) didn't match pod topology spread constraints";
@@ -30,15 +32,30 @@ impl<'a> SpreadState<'a> {
     /// Counts the matching Pods for each constraint of `pod`.
     pub fn new(pod: &'a Pod, node_infos: &BTreeMap<&'a str, NodeInfo<'a>>) -> Self {
         let mut result = SpreadState::default();
-        let constraints = pod.spec.as_ref().and_then(|spec| spec.topology_spread_constraints.as_deref()).unwrap_or_default();
+        let constraints = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.topology_spread_constraints.as_deref())
+            .unwrap_or_default();
         for hard in [true, false] {
-            let group: Vec<&TopologySpreadConstraint> =
-                constraints.iter().filter(|c| (c.when_unsatisfiable == "DoNotSchedule") == hard).collect();
+            let group: Vec<&TopologySpreadConstraint> = constraints
+                .iter()
+                .filter(|c| (c.when_unsatisfiable == "DoNotSchedule") == hard)
+                .collect();
             for constraint in &group {
                 // A node is eligible only if it has the topology keys of all constraints with the
                 // same `whenUnsatisfiable`.
-                let has_all_keys = |node_info: &&NodeInfo<'a>| group.iter().all(|other| node_info.label(&other.topology_key).is_some());
-                let counts = DomainCounts::new(pod, constraint, node_infos.values().filter(has_all_keys).filter(|node_info| is_eligible_node(pod, constraint, node_info)));
+                let has_all_keys = |node_info: &&NodeInfo<'a>| {
+                    group.iter().all(|other| node_info.label(&other.topology_key).is_some())
+                };
+                let counts = DomainCounts::new(
+                    pod,
+                    constraint,
+                    node_infos
+                        .values()
+                        .filter(has_all_keys)
+                        .filter(|node_info| is_eligible_node(pod, constraint, node_info)),
+                );
                 if hard { result.hard.push(counts) } else { result.soft.push(counts) }
             }
         }
@@ -49,7 +66,9 @@ impl<'a> SpreadState<'a> {
     pub fn rejection_reason(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
         for counts in &self.hard {
             let Some(value) = node_info.label(counts.key) else {
-                return Some("node(s) didn't match pod topology spread constraints (missing required label)");
+                return Some(
+                    "node(s) didn't match pod topology spread constraints (missing required label)",
+                );
             };
             let domain_count = counts.counts.get(value).copied().unwrap_or(0);
             if domain_count + counts.self_match - counts.min_count > counts.max_skew {
@@ -62,7 +81,9 @@ impl<'a> SpreadState<'a> {
     /// Scores the node by the `ScheduleAnyway` constraints. Fewer matching Pods score higher.
     pub fn preference(&self, node_info: &NodeInfo<'_>) -> i64 {
         let domain_count = |counts: &DomainCounts<'_>| {
-            node_info.label(counts.key).map_or(i64::from(i32::MAX), |value| counts.counts.get(value).copied().unwrap_or(0))
+            node_info
+                .label(counts.key)
+                .map_or(i64::from(i32::MAX), |value| counts.counts.get(value).copied().unwrap_or(0))
         };
         -self.soft.iter().map(domain_count).sum::<i64>()
     }
@@ -70,44 +91,73 @@ impl<'a> SpreadState<'a> {
 
 /// Applies the node inclusion policies. By default, node affinity is honored and taints are
 /// ignored.
-fn is_eligible_node(pod: &Pod, constraint: &TopologySpreadConstraint, node_info: &NodeInfo<'_>) -> bool {
+fn is_eligible_node(
+    pod: &Pod,
+    constraint: &TopologySpreadConstraint,
+    node_info: &NodeInfo<'_>,
+) -> bool {
     let Some(spec) = pod.spec.as_ref() else { return false };
     let honours_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
     let honours_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
-    let hard = |taint: &&k8s_openapi::api::core::v1::Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
+    let hard = |taint: &&k8s_openapi::api::core::v1::Taint| {
+        matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
+    };
     (!honours_affinity || affinity::matches(spec, node_info.node))
-        && (!honours_taints || node_info.taints.iter().filter(hard).all(|taint| taint::is_tolerated(taint, tolerations)))
+        && (!honours_taints
+            || node_info
+                .taints
+                .iter()
+                .filter(hard)
+                .all(|taint| taint::is_tolerated(taint, tolerations)))
 }
 
 impl<'a> DomainCounts<'a> {
-    fn new<'r>(pod: &Pod, constraint: &'a TopologySpreadConstraint, node_infos: impl Iterator<Item = &'r NodeInfo<'a>>) -> Self
+    fn new<'r>(
+        pod: &Pod,
+        constraint: &'a TopologySpreadConstraint,
+        node_infos: impl Iterator<Item = &'r NodeInfo<'a>>,
+    ) -> Self
     where
         'a: 'r,
     {
         let key = constraint.topology_key.as_str();
         let mut counts: BTreeMap<&'a str, i64> = BTreeMap::new();
         for node_info in node_infos {
-            let matching = node_info.placed_and_nominated().filter(|other| is_counted(constraint, pod, other)).count();
+            let matching = node_info
+                .placed_and_nominated()
+                .filter(|other| is_counted(constraint, pod, other))
+                .count();
             if let Some(value) = node_info.label(key) {
                 *counts.entry(value).or_default() += i64::try_from(matching).unwrap_or(i64::MAX);
             }
         }
-        let has_min_domains = i64::try_from(counts.len()).unwrap_or(i64::MAX) >= i64::from(constraint.min_domains.unwrap_or(1));
-        let min_count = if has_min_domains { counts.values().copied().min().unwrap_or(0) } else { 0 };
+        let has_min_domains = i64::try_from(counts.len()).unwrap_or(i64::MAX)
+            >= i64::from(constraint.min_domains.unwrap_or(1));
+        let min_count =
+            if has_min_domains { counts.values().copied().min().unwrap_or(0) } else { 0 };
         let self_match = i64::from(matches(constraint, pod));
-        DomainCounts { key, max_skew: i64::from(constraint.max_skew), counts, min_count, self_match }
+        DomainCounts {
+            key,
+            max_skew: i64::from(constraint.max_skew),
+            counts,
+            min_count,
+            self_match,
+        }
     }
 }
 
 /// Whether `other` counts towards a spread constraint of `pod`.
 pub fn competes(pod: &Pod, other: &Pod) -> bool {
-    let mut constraints = pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
+    let mut constraints =
+        pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
     constraints.any(|constraint| is_counted(constraint, pod, other))
 }
 
 fn is_counted(constraint: &TopologySpreadConstraint, pod: &Pod, other: &Pod) -> bool {
-    other.metadata.deletion_timestamp.is_none() && other.metadata.namespace == pod.metadata.namespace && matches(constraint, other)
+    other.metadata.deletion_timestamp.is_none()
+        && other.metadata.namespace == pod.metadata.namespace
+        && matches(constraint, other)
 }
 
 /// Matches the label selector, into which `api::strategy` merged `matchLabelKeys` when the Pod was

@@ -24,8 +24,10 @@ pub fn effective_taints(node: &Node) -> Vec<Taint> {
     if spec.and_then(|spec| spec.unschedulable) == Some(true) {
         taints.push(cordon());
     }
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let ready = conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True");
+    let conditions =
+        node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let ready =
+        conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True");
     for key in (!ready).then_some(NOT_READY).into_iter().chain(toleration::pressure_taints(node)) {
         if !taints.iter().any(|taint| taint.key == key && taint.effect == "NoSchedule") {
             taints.push(Taint { key: key.into(), effect: "NoSchedule".into(), ..Taint::default() });

@@ -3,9 +3,11 @@
 //! The copy fails if the source changes while it runs. A marker key makes the target unusable until
 //! the copy is complete.
 
-use crate::error::{CopyError, Error};
-use crate::model::{Entry, Expect, Op, Revision, Transaction};
-use crate::store::Store;
+use crate::{
+    error::{CopyError, Error},
+    model::{Entry, Expect, Op, Revision, Transaction},
+    store::Store,
+};
 
 /// Maximum entries per transaction. etcd accepts 128 operations.
 pub const MAX_COPY_BATCH_ENTRIES: usize = 100;
@@ -42,18 +44,30 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<CopySummary, Error
         return Err(Error::Copy(CopyError::TargetNotEmpty));
     }
     let revision = from.revision().await?;
-    commit_op(to, Op::Put { key: INCOMPLETE_MARKER_KEY.into(), expect: Expect::Absent, value: "yes".into() }).await?;
+    commit_op(
+        to,
+        Op::Put { key: INCOMPLETE_MARKER_KEY.into(), expect: Expect::Absent, value: "yes".into() },
+    )
+    .await?;
     let (mut entries, mut start) = (0, None);
     loop {
         let page = from.list("", start.as_deref(), PAGE_SIZE, Some(revision)).await?;
         for batch in split_batches(&page.entries) {
             entries += batch.len();
-            let put = |entry: &Entry| Op::Put { key: entry.key.clone(), expect: Expect::Absent, value: entry.value.clone() };
-            to.commit(Transaction { ops: batch.iter().map(put).collect(), relaxed: false }).await.map_err(|error| {
-                match (error, batch) {
-                    (Error::TooLarge(reason), [entry]) => Error::TooLarge(format!("{} has {} bytes: {reason}", entry.key, entry.value.len())),
-                    (error, _) => error,
-                }
+            let put = |entry: &Entry| Op::Put {
+                key: entry.key.clone(),
+                expect: Expect::Absent,
+                value: entry.value.clone(),
+            };
+            to.commit(Transaction { ops: batch.iter().map(put).collect(), relaxed: false })
+                .await
+                .map_err(|error| match (error, batch) {
+                (Error::TooLarge(reason), [entry]) => Error::TooLarge(format!(
+                    "{} has {} bytes: {reason}",
+                    entry.key,
+                    entry.value.len()
+                )),
+                (error, _) => error,
             })?;
         }
         start = page.next;
@@ -71,7 +85,8 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<CopySummary, Error
 ///
 /// Returns the store's error if the commit fails.
 pub async fn mark_complete(target: &dyn Store) -> Result<(), Error> {
-    commit_op(target, Op::Delete { key: INCOMPLETE_MARKER_KEY.into(), expect: Expect::Anything }).await
+    commit_op(target, Op::Delete { key: INCOMPLETE_MARKER_KEY.into(), expect: Expect::Anything })
+        .await
 }
 
 async fn commit_op(store: &dyn Store, op: Op) -> Result<(), Error> {
@@ -111,14 +126,18 @@ async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<
     let target_revision = to.revision().await?;
     let mut start = None;
     loop {
-        let (source, target) =
-            (from.list("", start.as_deref(), PAGE_SIZE, Some(revision)).await?, to.list("", start.as_deref(), PAGE_SIZE, Some(target_revision)).await?);
+        let (source, target) = (
+            from.list("", start.as_deref(), PAGE_SIZE, Some(revision)).await?,
+            to.list("", start.as_deref(), PAGE_SIZE, Some(target_revision)).await?,
+        );
         let key_values = |entries: &[Entry]| {
             let copied = entries.iter().filter(|entry| &*entry.key != INCOMPLETE_MARKER_KEY);
             copied.map(|entry| (entry.key.clone(), entry.value.clone())).collect::<Vec<_>>()
         };
         // The target also has the marker key, so it may have one more page.
-        if key_values(&source.entries) != key_values(&target.entries) || (source.next.is_some() && source.next != target.next) {
+        if key_values(&source.entries) != key_values(&target.entries)
+            || (source.next.is_some() && source.next != target.next)
+        {
             return Err(Error::Copy(CopyError::Mismatch));
         }
         start = target.next;
@@ -135,27 +154,42 @@ async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::task::{Context, Waker};
+    use std::{
+        sync::Arc,
+        task::{Context, Waker},
+    };
 
     use super::*;
-    use crate::tests::conformance::set;
-    use crate::{EmbeddedOptions, EmbeddedStore};
-    use std::sync::Arc;
+    use crate::{EmbeddedOptions, EmbeddedStore, tests::conformance::set};
 
     fn entry(key: &str, bytes: usize) -> Entry {
-        Entry { key: key.into(), value: vec![b'x'; bytes].into(), create_revision: 1, mod_revision: 1 }
+        Entry {
+            key: key.into(),
+            value: vec![b'x'; bytes].into(),
+            create_revision: 1,
+            mod_revision: 1,
+        }
     }
 
     #[test]
     fn batches_fit_into_transactions() {
-        let sizes = |entries: &[Entry]| split_batches(entries).iter().map(|batch| batch.len()).collect::<Vec<_>>();
+        let sizes = |entries: &[Entry]| {
+            split_batches(entries).iter().map(|batch| batch.len()).collect::<Vec<_>>()
+        };
         assert_eq!(sizes(&[]), Vec::<usize>::new());
         assert_eq!(sizes(&vec![entry("a", 1); 250]), [100, 100, 50]);
-        assert_eq!(sizes(&[entry("a", 1 << 19), entry("b", 1 << 19), entry("c", 2 << 20), entry("d", 1)]), [1, 1, 1, 1]);
+        assert_eq!(
+            sizes(&[entry("a", 1 << 19), entry("b", 1 << 19), entry("c", 2 << 20), entry("d", 1)]),
+            [1, 1, 1, 1]
+        );
     }
 
     fn open(directory: &std::path::Path, first_revision: Revision) -> Arc<EmbeddedStore> {
-        EmbeddedStore::open(directory, EmbeddedOptions { first_revision, ..EmbeddedOptions::default() }).unwrap()
+        EmbeddedStore::open(
+            directory,
+            EmbeddedOptions { first_revision, ..EmbeddedOptions::default() },
+        )
+        .unwrap()
     }
 
     #[tokio::test]

@@ -1,7 +1,6 @@
 //! Store errors. The API server maps them to Kubernetes status reasons.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use crate::model::{Entry, Revision};
 
@@ -69,7 +68,10 @@ pub enum BackupError {
     #[error("{0} already contains a store; move the directory aside first")]
     StoreExists(PathBuf),
     /// An interrupted restore left this partial file behind.
-    #[error("a previous restore was interrupted; restore again, or remove {0} to start with an empty store")]
+    #[error(
+        "a previous restore was interrupted; restore again, or remove {0} to start with an empty \
+         store"
+    )]
     IncompleteRestore(PathBuf),
     /// The file was not created by [`backup`](crate::embedded::backup()).
     #[error("the file is not a backup of a piecework store")]
@@ -86,7 +88,10 @@ pub enum CopyError {
     #[error("the target is not empty")]
     TargetNotEmpty,
     /// An earlier copy into this store did not finish.
-    #[error("a previous copy into this store did not complete; copy again into a new directory or --etcd-prefix")]
+    #[error(
+        "a previous copy into this store did not complete; \
+         copy again into a new directory or --etcd-prefix"
+    )]
     Incomplete,
     /// Verification found a difference between the source and the target.
     #[error("the copy differs from its source; make sure that no server is using the target")]

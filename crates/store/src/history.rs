@@ -2,12 +2,13 @@
 //!
 //! Changes are spilled from memory in whole transactions, and only after they are synced.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
-use crate::history_index::HistoryIndex;
-use crate::model::{Change, Revision};
-use crate::record::{ChangeLocation, RecordedChange};
+use crate::{
+    history_index::HistoryIndex,
+    model::{Change, Revision},
+    record::{ChangeLocation, RecordedChange},
+};
 
 /// The approximate cost of a change in addition to its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
@@ -60,7 +61,16 @@ pub(super) fn change_bytes(key: usize, value: usize) -> usize {
 /// Returns the memory that a change keeps alive. The previous value is usually shared with an
 /// earlier change, but counts here if this one deletes or shrinks it.
 pub(super) fn memory_bytes(change: &Change) -> usize {
-    change_bytes(change.key.len(), change.entry.iter().chain(&change.previous).map(|entry| entry.value.len()).max().unwrap_or(0))
+    change_bytes(
+        change.key.len(),
+        change
+            .entry
+            .iter()
+            .chain(&change.previous)
+            .map(|entry| entry.value.len())
+            .max()
+            .unwrap_or(0),
+    )
 }
 
 #[derive(Debug, Default)]
@@ -96,7 +106,8 @@ impl History {
 
     /// Estimates the steady-state size of the history from the recent write rate.
     pub(super) fn projected_bytes(&self, limits: &HistoryLimits) -> usize {
-        let periods = limits.resident.map_or(1.0, |resident| limits.age.div_duration_f64(resident.age));
+        let periods =
+            limits.resident.map_or(1.0, |resident| limits.age.div_duration_f64(resident.age));
         (self.resident_bytes as f64 * periods) as usize
     }
 
@@ -108,24 +119,37 @@ impl History {
     /// eligible.
     pub(super) fn spill(&mut self, limits: &ResidentLimits, now: Duration, synced: i64) {
         while let Some(oldest) = self.resident.front() {
-            let within_limits = self.resident_bytes <= limits.bytes && now.saturating_sub(oldest.published_at) <= limits.age;
+            let within_limits = self.resident_bytes <= limits.bytes
+                && now.saturating_sub(oldest.published_at) <= limits.age;
             if within_limits || oldest.recorded.row >= synced {
                 return;
             }
             let revision = oldest.revision();
             while let Some(item) = pop_if(&mut self.resident, |next| next.revision() == revision) {
                 self.resident_bytes -= item.memory_bytes();
-                self.spilled.push_back(ChangeLocation::from_recorded(&item.recorded, item.bytes(), item.published_at));
+                self.spilled.push_back(ChangeLocation::from_recorded(
+                    &item.recorded,
+                    item.bytes(),
+                    item.published_at,
+                ));
             }
         }
     }
 
     /// Returns the oldest revision if the history exceeds the limits.
-    pub(super) fn oldest_prunable(&self, limits: &HistoryLimits, now: Duration) -> Option<Revision> {
-        let oldest = self.spilled.front().map(|location| (location.revision, location.published_at()));
-        let (revision, published_at) = oldest.or_else(|| self.resident.front().map(|oldest| (oldest.revision(), oldest.published_at)))?;
+    pub(super) fn oldest_prunable(
+        &self,
+        limits: &HistoryLimits,
+        now: Duration,
+    ) -> Option<Revision> {
+        let oldest =
+            self.spilled.front().map(|location| (location.revision, location.published_at()));
+        let (revision, published_at) = oldest.or_else(|| {
+            self.resident.front().map(|oldest| (oldest.revision(), oldest.published_at))
+        })?;
         let bytes = if limits.resident.is_some() { self.bytes } else { self.resident_bytes };
-        let over_limit = self.spilled.len() + self.resident.len() > limits.changes || bytes > limits.bytes;
+        let over_limit =
+            self.spilled.len() + self.resident.len() > limits.changes || bytes > limits.bytes;
         (over_limit || now.saturating_sub(published_at) > limits.age).then_some(revision)
     }
 
@@ -138,7 +162,9 @@ impl History {
         while let Some(item) = pop_if(&mut self.resident, |oldest| oldest.revision() <= revision) {
             self.bytes -= item.bytes();
             self.resident_bytes -= item.memory_bytes();
-            rows.extend(ChangeLocation::from_recorded(&item.recorded, 0, Duration::ZERO).obsolete_rows());
+            rows.extend(
+                ChangeLocation::from_recorded(&item.recorded, 0, Duration::ZERO).obsolete_rows(),
+            );
         }
     }
 
@@ -152,7 +178,9 @@ impl History {
     pub(super) fn locations_after(&self, after: Revision, count: usize) -> Vec<ChangeLocation> {
         let mut locations: Vec<ChangeLocation> = Vec::new();
         for location in self.spilled.after(after) {
-            if locations.len() >= count && locations.last().is_some_and(|last| last.revision != location.revision) {
+            if locations.len() >= count
+                && locations.last().is_some_and(|last| last.revision != location.revision)
+            {
                 break;
             }
             locations.push(location);
@@ -182,7 +210,13 @@ mod tests {
     #[test]
     fn projected_size_counts_only_recent_changes() {
         let resident = ResidentLimits { bytes: usize::MAX, age: Duration::from_secs(10) };
-        let limits = HistoryLimits { changes: 9, bytes: usize::MAX, age: Duration::from_secs(600), prune_batch: 1, resident: Some(resident) };
+        let limits = HistoryLimits {
+            changes: 9,
+            bytes: usize::MAX,
+            age: Duration::from_secs(600),
+            prune_batch: 1,
+            resident: Some(resident),
+        };
         let mut history = History::default();
         let change = Change { key: "k".into(), revision: 2, entry: None, previous: None };
         history.push(RecordedChange { change, row: 1, previous_row: None }, Duration::ZERO);

@@ -7,8 +7,10 @@ use std::collections::VecDeque;
 
 use prost::encoding::{decode_varint, encode_varint};
 
-use crate::model::Revision;
-use crate::record::{FIELD_COUNT, ChangeLocation};
+use crate::{
+    model::Revision,
+    record::{ChangeLocation, FIELD_COUNT},
+};
 
 /// The number of locations per block. Each takes about 3 bytes instead of 32.
 const BLOCK_LEN: usize = 4096;
@@ -58,15 +60,27 @@ impl HistoryIndex {
         self.front().filter(|oldest| oldest.revision <= revision)?;
         let location = self.oldest.pop_front();
         if self.oldest.is_empty() {
-            self.oldest = self.blocks.pop_front().map_or_else(|| std::mem::take(&mut self.newest).into(), |block| block.unpack().collect());
+            self.oldest = self.blocks.pop_front().map_or_else(
+                || std::mem::take(&mut self.newest).into(),
+                |block| block.unpack().collect(),
+            );
         }
         location
     }
 
     pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = ChangeLocation> {
-        let oldest = self.oldest.range(self.oldest.partition_point(|location| location.revision <= revision)..).copied();
-        let blocks = self.blocks.range(self.blocks.partition_point(|block| block.last <= revision)..).flat_map(Block::unpack);
-        oldest.chain(blocks).chain(self.newest.iter().copied()).skip_while(move |location| location.revision <= revision)
+        let oldest = self
+            .oldest
+            .range(self.oldest.partition_point(|location| location.revision <= revision)..)
+            .copied();
+        let blocks = self
+            .blocks
+            .range(self.blocks.partition_point(|block| block.last <= revision)..)
+            .flat_map(Block::unpack);
+        oldest
+            .chain(blocks)
+            .chain(self.newest.iter().copied())
+            .skip_while(move |location| location.revision <= revision)
     }
 }
 
@@ -80,18 +94,24 @@ impl Block {
                 encode_varint(((delta << 1) ^ (delta >> 63)).cast_unsigned(), &mut deltas);
             }
         }
-        let compressed = zstd::bulk::compress(&deltas, 1).expect("in-memory compression cannot fail");
-        Block { last: locations.last().map_or(0, |location| location.revision), deltas: compressed[..].into() }
+        let compressed =
+            zstd::bulk::compress(&deltas, 1).expect("in-memory compression cannot fail");
+        Block {
+            last: locations.last().map_or(0, |location| location.revision),
+            deltas: compressed[..].into(),
+        }
     }
 
     fn unpack(&self) -> impl Iterator<Item = ChangeLocation> + use<> {
-        let deltas = zstd::decode_all(&self.deltas[..]).expect("the block was compressed by `pack`");
+        let deltas =
+            zstd::decode_all(&self.deltas[..]).expect("the block was compressed by `pack`");
         let (mut rest, mut locations) = (&deltas[..], vec![[0_i64; FIELD_COUNT]; BLOCK_LEN]);
         for column in 0..FIELD_COUNT {
             let mut number = 0_i64;
             for location in &mut locations {
                 let zigzag = decode_varint(&mut rest).expect("blocks are always full");
-                number = number.wrapping_add((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
+                number =
+                    number.wrapping_add((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
                 location[column] = number;
             }
         }
@@ -110,21 +130,45 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
-        fn behaves_like_vec_deque(steps in prop::collection::vec((0..3 * BLOCK_LEN, 0..BLOCK_LEN as u64, 1..i64::MAX), 1..6)) {
-            let (mut locations, mut model, mut rows) = (HistoryIndex::default(), VecDeque::new(), 1_i64..);
+        fn behaves_like_vec_deque(
+            steps in prop::collection::vec(
+                (0..3 * BLOCK_LEN, 0..BLOCK_LEN as u64, 1..i64::MAX),
+                1..6
+            )
+        ) {
+            let (mut locations, mut model, mut rows) = (
+                HistoryIndex::default(),
+                VecDeque::new(),
+                1_i64..
+            );
             for (added, pruned, any) in steps {
                 for row in rows.by_ref().take(added) {
                     // Use three changes per transaction, so that some span two blocks.
-                    let (previous, published_at) = ((row % 5 > 0).then_some(any / row), Duration::from_secs(row as u64 / 100));
-                    let location = ChangeLocation::new(row as u64 / 3, row, previous, row % 2 == 0, (any >> (row % 64)) as usize, published_at);
+                    let (previous, published_at) = (
+                        (row % 5 > 0).then_some(any / row),
+                        Duration::from_secs(row as u64 / 100)
+                    );
+                    let location = ChangeLocation::new(
+                        row as u64 / 3,
+                        row,
+                        previous,
+                        row % 2 == 0,
+                        (any >> (row % 64)) as usize,
+                        published_at
+                    );
                     locations.push_back(location);
                     model.push_back(location);
                 }
                 let through = model.front().map_or(0, |oldest| oldest.revision) + pruned;
                 let later = model.partition_point(|location| location.revision <= through);
                 prop_assert!(locations.after(through).eq(model.range(later..).copied()));
-                prop_assert!(std::iter::from_fn(|| locations.pop_through(through)).eq(model.drain(..later)));
-                prop_assert_eq!((locations.len(), locations.front(), locations.back()), (model.len(), model.front(), model.back()));
+                prop_assert!(
+                    std::iter::from_fn(|| locations.pop_through(through)).eq(model.drain(..later))
+                );
+                prop_assert_eq!(
+                    (locations.len(), locations.front(), locations.back()),
+                    (model.len(), model.front(), model.back())
+                );
             }
         }
     }

@@ -3,20 +3,24 @@
 //! A single writer per backend publishes changes. The cache performs no I/O, so readers never wait
 //! for the disk while holding its lock.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
-use crate::error::Error;
-use crate::history::{History, HistoryLimits};
-use crate::model::{Change, Entry, Usage, Page, Revision};
-use crate::record::{Gap, ChangeLocation, RecordedChange, StoredEntry};
-use crate::usage::UsageTracker;
-use crate::watch::{ReplayBatch, Watch};
-use crate::watchers::Watchers;
+use crate::{
+    error::Error,
+    history::{History, HistoryLimits},
+    model::{Change, Entry, Page, Revision, Usage},
+    record::{ChangeLocation, Gap, RecordedChange, StoredEntry},
+    usage::UsageTracker,
+    watch::{ReplayBatch, Watch},
+    watchers::Watchers,
+};
 
 /// The minimum number of changes between repacks.
 const REPACK_AFTER_CHANGES: u64 = 1000;
@@ -86,7 +90,11 @@ impl Cache {
     }
 
     /// Loads the current entries and the history locations from the database at startup.
-    pub(super) fn load(&mut self, entries: BTreeMap<Arc<str>, StoredEntry>, locations: impl Iterator<Item = ChangeLocation>) {
+    pub(super) fn load(
+        &mut self,
+        entries: BTreeMap<Arc<str>, StoredEntry>,
+        locations: impl Iterator<Item = ChangeLocation>,
+    ) {
         self.set_all(entries);
         locations.for_each(|location| self.history.push_location(location));
     }
@@ -94,7 +102,9 @@ impl Cache {
     /// Replaces the contents with a snapshot at `revision`. Discards the history and ends all
     /// watches with `Compacted`.
     pub(super) fn reset(&mut self, entries: impl Iterator<Item = Entry>, revision: Revision) {
-        self.set_all(entries.map(|entry| (entry.key.clone(), StoredEntry { entry, row: 0 })).collect());
+        self.set_all(
+            entries.map(|entry| (entry.key.clone(), StoredEntry { entry, row: 0 })).collect(),
+        );
         self.history.clear();
         self.gaps.clear();
         self.revision = revision;
@@ -105,16 +115,25 @@ impl Cache {
     fn set_all(&mut self, entries: BTreeMap<Arc<str>, StoredEntry>) {
         self.current = entries;
         self.sizes = UsageTracker::default();
-        self.current.iter().for_each(|(key, stored)| self.sizes.update(key, None, Some(&stored.entry)));
+        self.current
+            .iter()
+            .for_each(|(key, stored)| self.sizes.update(key, None, Some(&stored.entry)));
     }
 
     fn set_current(&mut self, recorded: &RecordedChange) {
         let change = &recorded.change;
         let replaced = match &change.entry {
-            Some(entry) => self.current.insert(change.key.clone(), StoredEntry { entry: entry.clone(), row: recorded.row }),
+            Some(entry) => self.current.insert(
+                change.key.clone(),
+                StoredEntry { entry: entry.clone(), row: recorded.row },
+            ),
             None => self.current.remove(&change.key),
         };
-        self.sizes.update(&change.key, replaced.as_ref().map(|replaced| &replaced.entry), change.entry.as_ref());
+        self.sizes.update(
+            &change.key,
+            replaced.as_ref().map(|replaced| &replaced.entry),
+            change.entry.as_ref(),
+        );
     }
 
     pub(super) fn usage(&self, directory: &str) -> Usage {
@@ -147,7 +166,12 @@ impl Cache {
     }
 
     /// Makes a group of changes visible to readers and watchers atomically.
-    pub(super) fn publish(&mut self, changes: Vec<RecordedChange>, revision: Revision, now: Duration) {
+    pub(super) fn publish(
+        &mut self,
+        changes: Vec<RecordedChange>,
+        revision: Revision,
+        now: Duration,
+    ) {
         self.watchers.publish(&changes, revision);
         for recorded in changes {
             self.set_current(&recorded);
@@ -184,7 +208,9 @@ impl Cache {
     /// Defragments the heap after a burst by reallocating all entries together. Otherwise a few
     /// thousand surviving Events, allocated among short-lived Pods, would pin nearly every page.
     fn repack(&mut self) {
-        if self.revision < self.repacked + REPACK_AFTER_CHANGES || self.history.resident_changes() > REPACK_RECENT_CHANGES {
+        if self.revision < self.repacked + REPACK_AFTER_CHANGES
+            || self.history.resident_changes() > REPACK_RECENT_CHANGES
+        {
             return;
         }
         self.repacked = self.revision;
@@ -192,12 +218,22 @@ impl Cache {
         if bytes > MAX_REPACK_BYTES {
             return;
         }
-        let is_small = |value: &Bytes| bytes <= REPACK_SHARED_BYTES && value.len() <= REPACK_SMALL_BYTES;
-        let small: Vec<&[u8]> =
-            self.current.values().map(|stored| &stored.entry.value).filter(|value| is_small(value)).map(|value| &value[..]).collect();
+        let is_small =
+            |value: &Bytes| bytes <= REPACK_SHARED_BYTES && value.len() <= REPACK_SMALL_BYTES;
+        let small: Vec<&[u8]> = self
+            .current
+            .values()
+            .map(|stored| &stored.entry.value)
+            .filter(|value| is_small(value))
+            .map(|value| &value[..])
+            .collect();
         let mut shared = Bytes::from(small.concat());
         let reallocate = |StoredEntry { entry, row }: &StoredEntry| {
-            let value = if is_small(&entry.value) { shared.split_to(entry.value.len()) } else { Bytes::copy_from_slice(&entry.value) };
+            let value = if is_small(&entry.value) {
+                shared.split_to(entry.value.len())
+            } else {
+                Bytes::copy_from_slice(&entry.value)
+            };
             let entry = Entry { key: Arc::from(&*entry.key), value, ..*entry };
             (entry.key.clone(), StoredEntry { entry, row: *row })
         };
@@ -241,7 +277,11 @@ impl Cache {
     }
 
     /// Returns the locations of about `count` spilled changes after `after`.
-    pub(super) fn locations_after(&self, after: Revision, count: usize) -> Result<Vec<ChangeLocation>, Error> {
+    pub(super) fn locations_after(
+        &self,
+        after: Revision,
+        count: usize,
+    ) -> Result<Vec<ChangeLocation>, Error> {
         self.check_available(after)?;
         Ok(self.history.locations_after(after, count))
     }
@@ -257,8 +297,14 @@ impl Cache {
     ) -> Result<(Vec<Change>, Revision), Error> {
         self.check_available(after)?;
         let (mut batch, mut last) = (ReplayBatch::default(), after);
-        for (index, change) in self.history.changes_after(after).take_while(|change| change.revision <= through).enumerate() {
-            if change.revision != last && (index >= count || batch.is_full_before(change.revision)) {
+        for (index, change) in self
+            .history
+            .changes_after(after)
+            .take_while(|change| change.revision <= through)
+            .enumerate()
+        {
+            if change.revision != last && (index >= count || batch.is_full_before(change.revision))
+            {
                 return Ok((batch.changes, last));
             }
             last = change.revision;
@@ -270,7 +316,14 @@ impl Cache {
     }
 
     /// Lists one page. `previous` must cover all spilled changes after `at`.
-    pub(super) fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>, previous: &PreviousStates) -> Result<Page, Error> {
+    pub(super) fn list(
+        &self,
+        prefix: &str,
+        start: Option<&str>,
+        limit: usize,
+        at: Option<Revision>,
+        previous: &PreviousStates,
+    ) -> Result<Page, Error> {
         let revision = at.unwrap_or(self.revision);
         self.check_available(revision)?;
         // Fast path for empty directories, such as the quotas that every write lists. There are far
@@ -281,7 +334,8 @@ impl Cache {
         let from = start.map_or(prefix, |start| start.max(prefix));
         // A key's first change after `revision` holds its state at that revision.
         let earlier = previous.iter().filter(|(key, _)| &***key >= from);
-        let mut previous: BTreeMap<&str, Option<&Entry>> = earlier.map(|(key, entry)| (&**key, entry.as_ref())).collect();
+        let mut previous: BTreeMap<&str, Option<&Entry>> =
+            earlier.map(|(key, entry)| (&**key, entry.as_ref())).collect();
         for change in self.history.changes_after(revision) {
             if change.key.starts_with(prefix) && &*change.key >= from {
                 previous.entry(&change.key).or_insert(change.previous.as_ref());
@@ -300,7 +354,12 @@ impl Cache {
     /// Atomically registers a watcher and queues the in-memory history after `after` for it.
     pub(super) fn watch(&mut self, prefix: &str, after: Revision) -> Result<Watch, Error> {
         self.check_available(after)?;
-        let replay: Vec<Change> = self.history.changes_after(after).filter(|change| change.key.starts_with(prefix)).cloned().collect();
+        let replay: Vec<Change> = self
+            .history
+            .changes_after(after)
+            .filter(|change| change.key.starts_with(prefix))
+            .cloned()
+            .collect();
         Ok(self.watchers.register(prefix, replay))
     }
 
@@ -316,7 +375,10 @@ impl Cache {
 }
 
 /// Merges two sorted sequences with disjoint keys.
-fn merge<'a>(left: impl Iterator<Item = &'a Entry>, right: impl Iterator<Item = &'a Entry>) -> impl Iterator<Item = &'a Entry> {
+fn merge<'a>(
+    left: impl Iterator<Item = &'a Entry>,
+    right: impl Iterator<Item = &'a Entry>,
+) -> impl Iterator<Item = &'a Entry> {
     let (mut left, mut right) = (left.peekable(), right.peekable());
     std::iter::from_fn(move || match (left.peek(), right.peek()) {
         (Some(from_left), Some(from_right)) if from_right.key < from_left.key => right.next(),
@@ -325,7 +387,11 @@ fn merge<'a>(left: impl Iterator<Item = &'a Entry>, right: impl Iterator<Item = 
     })
 }
 
-fn build_page<'a>(mut entries: impl Iterator<Item = &'a Entry>, limit: usize, revision: Revision) -> Page {
+fn build_page<'a>(
+    mut entries: impl Iterator<Item = &'a Entry>,
+    limit: usize,
+    revision: Revision,
+) -> Page {
     let size = if limit == 0 { usize::MAX } else { limit };
     let page_entries: Vec<Entry> = entries.by_ref().take(size).cloned().collect();
     let following = entries.next();

@@ -39,7 +39,9 @@ impl Expect {
         match self {
             Expect::Anything => true,
             Expect::Absent => current.is_none(),
-            Expect::Revision(revision) => current.is_some_and(|entry| entry.mod_revision == *revision),
+            Expect::Revision(revision) => {
+                current.is_some_and(|entry| entry.mod_revision == *revision)
+            }
             Expect::Value(value) => current.is_some_and(|entry| entry.value == *value),
         }
     }
@@ -49,21 +51,11 @@ impl Expect {
 #[derive(Debug, Clone)]
 pub enum Op {
     /// Creates or replaces a key.
-    Put {
-        key: Arc<str>,
-        expect: Expect,
-        value: Bytes,
-    },
+    Put { key: Arc<str>, expect: Expect, value: Bytes },
     /// Deleting an absent key (with `Expect::Anything` or `Absent`) changes nothing.
-    Delete {
-        key: Arc<str>,
-        expect: Expect,
-    },
+    Delete { key: Arc<str>, expect: Expect },
     /// Checks a precondition without changing the key.
-    Check {
-        key: Arc<str>,
-        expect: Expect,
-    },
+    Check { key: Arc<str>, expect: Expect },
 }
 
 impl Op {

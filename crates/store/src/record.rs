@@ -25,7 +25,8 @@ pub(super) struct RecordedChange {
 pub(super) struct ChangeLocation {
     pub revision: Revision,
     pub row: i64,
-    /// The row of the state before the change, 0 where there was none; negative when the change deleted the key.
+    /// The row of the state before the change, 0 where there was none; negative when the change
+    /// deleted the key.
     before: i64,
     bytes: u32,
     /// The time at which the change was published or loaded, in seconds.
@@ -38,7 +39,14 @@ pub(super) const FIELD_COUNT: usize = 5;
 impl ChangeLocation {
     /// Creates a location. `previous` is the row of the previous state, which a deletion always
     /// has.
-    pub(super) fn new(revision: Revision, row: i64, previous: Option<i64>, is_delete: bool, bytes: usize, published_at: Duration) -> Self {
+    pub(super) fn new(
+        revision: Revision,
+        row: i64,
+        previous: Option<i64>,
+        is_delete: bool,
+        bytes: usize,
+        published_at: Duration,
+    ) -> Self {
         let before = previous.unwrap_or(0);
         ChangeLocation {
             revision,
@@ -49,18 +57,43 @@ impl ChangeLocation {
         }
     }
 
-    pub(super) fn from_recorded(recorded: &RecordedChange, bytes: usize, published_at: Duration) -> Self {
+    pub(super) fn from_recorded(
+        recorded: &RecordedChange,
+        bytes: usize,
+        published_at: Duration,
+    ) -> Self {
         let is_delete = recorded.change.entry.is_none();
-        ChangeLocation::new(recorded.change.revision, recorded.row, recorded.previous_row, is_delete, bytes, published_at)
+        ChangeLocation::new(
+            recorded.change.revision,
+            recorded.row,
+            recorded.previous_row,
+            is_delete,
+            bytes,
+            published_at,
+        )
     }
 
     pub(super) fn fields(&self) -> [i64; FIELD_COUNT] {
-        [self.revision.cast_signed(), self.row, self.before, self.bytes.into(), self.published_at.into()]
+        [
+            self.revision.cast_signed(),
+            self.row,
+            self.before,
+            self.bytes.into(),
+            self.published_at.into(),
+        ]
     }
 
     /// The inverse of `fields`.
-    pub(super) fn from_fields([revision, row, before, bytes, published_at]: [i64; FIELD_COUNT]) -> Self {
-        ChangeLocation { revision: revision.cast_unsigned(), row, before, bytes: bytes as u32, published_at: published_at as u32 }
+    pub(super) fn from_fields(
+        [revision, row, before, bytes, published_at]: [i64; FIELD_COUNT],
+    ) -> Self {
+        ChangeLocation {
+            revision: revision.cast_unsigned(),
+            row,
+            before,
+            bytes: bytes as u32,
+            published_at: published_at as u32,
+        }
     }
 
     pub(super) fn previous_row(&self) -> Option<i64> {

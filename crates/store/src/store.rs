@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::error::Error;
-use crate::model::{Change, Committed, Entry, Usage, Page, Revision, Transaction};
-use crate::watch::Watch;
+use crate::{
+    error::Error,
+    model::{Change, Committed, Entry, Page, Revision, Transaction, Usage},
+    watch::Watch,
+};
 
 /// One item of a watch: changes shared by all watchers of a prefix, or the error that ends the
 /// watch.
@@ -33,7 +35,13 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// Returns [`Error::Compacted`] if `at` is too old, lost in a crash or not yet issued. Also
     /// fails if the store is closed or unavailable.
-    async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, Error>;
+    async fn list(
+        &self,
+        prefix: &str,
+        start: Option<&str>,
+        limit: usize,
+        at: Option<Revision>,
+    ) -> Result<Page, Error>;
     /// Applies a transaction. If the future is dropped, an attempt in flight may still be applied,
     /// but no new attempt starts.
     ///

@@ -2,11 +2,12 @@
 //!
 //! A key's directory is its prefix up to the last slash. Empty directories are removed.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::{collections::BTreeMap, ops::Bound};
 
-use crate::history::change_bytes;
-use crate::model::{Entry, Usage};
+use crate::{
+    history::change_bytes,
+    model::{Entry, Usage},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct UsageTracker {
@@ -17,7 +18,8 @@ pub(super) struct UsageTracker {
 impl UsageTracker {
     /// Accounts for a change to a key. `None` means that the key does not exist.
     pub(super) fn update(&mut self, key: &str, before: Option<&Entry>, after: Option<&Entry>) {
-        let [before, after] = [before, after].map(|entry| entry.map_or(0, |entry| change_bytes(key.len(), entry.value.len())));
+        let [before, after] = [before, after]
+            .map(|entry| entry.map_or(0, |entry| change_bytes(key.len(), entry.value.len())));
         self.total = self.total + after - before;
         let directory = &key[..key.rfind('/').map_or(0, |slash| slash + 1)];
         match self.by_directory.get_mut(directory) {
@@ -38,7 +40,8 @@ impl UsageTracker {
     }
 
     fn sizes_under(&self, directory: &str) -> impl Iterator<Item = usize> {
-        let from = self.by_directory.range::<str, _>((Bound::Included(directory), Bound::Unbounded));
+        let from =
+            self.by_directory.range::<str, _>((Bound::Included(directory), Bound::Unbounded));
         from.take_while(move |(name, _)| name.starts_with(directory)).map(|(_, bytes)| *bytes)
     }
 }

@@ -3,15 +3,19 @@
 //! A watch replays history in bounded batches and then delivers live changes, each exactly once and
 //! in order.
 
-use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::{
+    future::poll_fn,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
 
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
-use crate::error::Error;
-use crate::history::memory_bytes;
-use crate::model::{Change, Revision};
-use crate::store::Batch;
+use crate::{
+    error::Error,
+    history::memory_bytes,
+    model::{Change, Revision},
+    store::Batch,
+};
 
 /// The number of changes per history read, extended to the end of a transaction.
 pub(crate) const CHANGES_PER_READ: usize = 128;
@@ -30,7 +34,8 @@ pub(crate) struct ReplayBatch {
 impl ReplayBatch {
     /// Returns whether a change at `revision` must start a new batch.
     pub(crate) fn is_full_before(&self, revision: Revision) -> bool {
-        self.bytes >= BYTES_PER_READ && self.changes.last().is_some_and(|last| last.revision != revision)
+        self.bytes >= BYTES_PER_READ
+            && self.changes.last().is_some_and(|last| last.revision != revision)
     }
 
     pub(crate) fn push(&mut self, change: Change) {
@@ -46,7 +51,8 @@ pub(crate) trait HistorySource: std::fmt::Debug + Send {
     fn read(&mut self) -> Option<Result<Vec<Change>, Error>>;
 }
 
-/// Batches of changes in order; changes of one transaction are never split over two batches. Ends after an `Err`, or when the store closes.
+/// Batches of changes in order; changes of one transaction are never split over two batches. Ends
+/// after an `Err`, or when the store closes.
 #[derive(Debug)]
 pub struct Watch {
     history: Option<Box<dyn HistorySource>>,

@@ -3,18 +3,22 @@
 //! Publishing never blocks. Watchers of a prefix share batches, which contain whole transactions.
 //! If a watcher falls behind, its buffer is freed and it receives a final `Compacted` error.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use tokio::sync::mpsc;
 
-use crate::embedded::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES};
-use crate::error::Error;
-use crate::history::memory_bytes;
-use crate::model::{Change, Revision};
-use crate::record::RecordedChange;
-use crate::store::Batch;
-use crate::watch::{Backlog, ReplayBatch, Watch};
+use crate::{
+    embedded::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES},
+    error::Error,
+    history::memory_bytes,
+    model::{Change, Revision},
+    record::RecordedChange,
+    store::Batch,
+    watch::{Backlog, ReplayBatch, Watch},
+};
 
 /// Changes under one prefix that were published together, shared by its watchers.
 struct SharedBatch {
@@ -28,7 +32,11 @@ impl SharedBatch {
     /// Returns `None` if there are no changes.
     fn new(changes: Vec<Change>) -> Option<Self> {
         let before = changes.first()?.revision - 1;
-        Some(SharedBatch { bytes: changes.iter().map(memory_bytes).sum(), changes: changes.into(), before })
+        Some(SharedBatch {
+            bytes: changes.iter().map(memory_bytes).sum(),
+            changes: changes.into(),
+            before,
+        })
     }
 }
 
@@ -63,14 +71,19 @@ impl Watcher {
             return None;
         }
         self.release_received();
-        if self.buffered_bytes <= max_bytes && self.sender.try_send(Ok(Arc::clone(&batch.changes))).is_ok() {
+        if self.buffered_bytes <= max_bytes
+            && self.sender.try_send(Ok(Arc::clone(&batch.changes))).is_ok()
+        {
             self.buffered.push_back(batch.bytes);
             self.buffered_bytes += batch.bytes;
             return Some(self);
         }
         tracing::debug!(newest, bytes = self.buffered_bytes, "dropping a slow watcher");
         self.backlog.discard(|before| {
-            self.error_permit.send(Err(Error::Compacted { requested: before.unwrap_or(batch.before), oldest: newest }));
+            self.error_permit.send(Err(Error::Compacted {
+                requested: before.unwrap_or(batch.before),
+                oldest: newest,
+            }));
         });
         None
     }
@@ -92,7 +105,11 @@ pub(super) struct Watchers {
 
 impl Default for Watchers {
     fn default() -> Self {
-        Watchers { by_prefix: BTreeMap::new(), max_batches: WATCH_BUFFER_BATCHES, max_bytes: WATCH_BUFFER_BYTES }
+        Watchers {
+            by_prefix: BTreeMap::new(),
+            max_batches: WATCH_BUFFER_BATCHES,
+            max_bytes: WATCH_BUFFER_BYTES,
+        }
     }
 }
 
@@ -107,11 +124,20 @@ impl Watchers {
         let (sender, receiver) = mpsc::channel(self.max_batches + replay.len().max(1) + 1);
         let error_permit = sender.clone().try_reserve_owned().expect("a new channel has capacity");
         let watch = Watch::from(receiver);
-        let mut watcher = Watcher { sender, error_permit, backlog: watch.backlog(), buffered: VecDeque::new(), buffered_bytes: 0 };
+        let mut watcher = Watcher {
+            sender,
+            error_permit,
+            backlog: watch.backlog(),
+            buffered: VecDeque::new(),
+            buffered_bytes: 0,
+        };
         for replay in replay {
             watcher.buffered.push_back(replay.bytes);
             watcher.buffered_bytes += replay.bytes;
-            watcher.sender.try_send(Ok(replay.changes)).expect("the channel is sized for the replay");
+            watcher
+                .sender
+                .try_send(Ok(replay.changes))
+                .expect("the channel is sized for the replay");
         }
         self.by_prefix.entry(prefix.to_owned()).or_default().push(watcher);
         watch
@@ -121,10 +147,14 @@ impl Watchers {
         let max_bytes = self.max_bytes;
         self.by_prefix.retain(|prefix, watchers| {
             let changes = changes.iter().map(|recorded| &recorded.change);
-            match SharedBatch::new(changes.filter(|change| change.key.starts_with(prefix.as_str())).cloned().collect()) {
+            match SharedBatch::new(
+                changes.filter(|change| change.key.starts_with(prefix.as_str())).cloned().collect(),
+            ) {
                 Some(batch) => {
-                    *watchers =
-                        std::mem::take(watchers).into_iter().filter_map(|watcher| watcher.offer(&batch, newest, max_bytes)).collect();
+                    *watchers = std::mem::take(watchers)
+                        .into_iter()
+                        .filter_map(|watcher| watcher.offer(&batch, newest, max_bytes))
+                        .collect();
                 }
                 None => watchers.retain(|watcher| !watcher.sender.is_closed()),
             }
@@ -154,8 +184,17 @@ mod tests {
 
     fn write(revision: Revision, bytes: usize) -> RecordedChange {
         let key: Arc<str> = "/k".into();
-        let entry = Entry { key: key.clone(), value: vec![b'x'; bytes].into(), create_revision: 1, mod_revision: revision };
-        RecordedChange { change: Change { key, revision, entry: Some(entry), previous: None }, row: 0, previous_row: None }
+        let entry = Entry {
+            key: key.clone(),
+            value: vec![b'x'; bytes].into(),
+            create_revision: 1,
+            mod_revision: revision,
+        };
+        RecordedChange {
+            change: Change { key, revision, entry: Some(entry), previous: None },
+            row: 0,
+            previous_row: None,
+        }
     }
 
     #[test]
@@ -168,7 +207,11 @@ mod tests {
         for (revision, batches_held) in [(3, 1), (4, 2), (5, 0), (6, 0)] {
             watchers.publish(&[write(revision, 3000)], revision);
             held.push(Arc::downgrade(&reading.try_recv().unwrap().unwrap()));
-            assert_eq!(held.iter().filter_map(std::sync::Weak::upgrade).count(), batches_held, "{revision}");
+            assert_eq!(
+                held.iter().filter_map(std::sync::Weak::upgrade).count(),
+                batches_held,
+                "{revision}"
+            );
         }
         assert!(matches!(idle.try_recv(), Ok(Err(Error::Compacted { requested: 1, oldest: 5 }))));
         assert!(matches!(idle.try_recv(), Err(TryRecvError::Disconnected)));
@@ -177,8 +220,12 @@ mod tests {
     #[test]
     fn watchers_of_a_prefix_share_their_batches() {
         let mut watchers = Watchers::default();
-        let (mut left, mut right) = (watchers.register("/", Vec::new()), watchers.register("/", Vec::new()));
+        let (mut left, mut right) =
+            (watchers.register("/", Vec::new()), watchers.register("/", Vec::new()));
         watchers.publish(&[write(2, 1)], 2);
-        assert!(Arc::ptr_eq(&left.try_recv().unwrap().unwrap(), &right.try_recv().unwrap().unwrap()));
+        assert!(Arc::ptr_eq(
+            &left.try_recv().unwrap().unwrap(),
+            &right.try_recv().unwrap().unwrap()
+        ));
     }
 }

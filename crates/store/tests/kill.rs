@@ -5,10 +5,12 @@
 //! after a pseudorandom number of them.
 #![allow(clippy::unwrap_used)]
 
-use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::Arc;
+use std::{
+    io::{BufRead, BufReader, Write},
+    path::Path,
+    process::{Command, Stdio},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use piecework_harness::host_test;
@@ -19,7 +21,11 @@ const ROUNDS: u64 = 15;
 const WRITERS: u64 = 8;
 
 fn put(key: String, value: &str) -> Op {
-    Op::Put { key: key.into(), expect: Expect::Absent, value: Bytes::copy_from_slice(value.as_bytes()) }
+    Op::Put {
+        key: key.into(),
+        expect: Expect::Absent,
+        value: Bytes::copy_from_slice(value.as_bytes()),
+    }
 }
 
 fn main() {
@@ -42,9 +48,14 @@ fn run_writer(directory: &str) {
                     let relaxed = writer % 4 == 3;
                     let kind = if relaxed { "relaxed" } else { "strict" };
                     let name = format!("{opened_at}-{writer}-{number}");
-                    let ops = vec![put(format!("{kind}/{name}/left"), &name), put(format!("{kind}/{name}/right"), &name)];
-                    let revision = store.commit(Transaction { ops, relaxed }).await.unwrap().revision;
-                    // One write call per line, so that a kill cannot leave half an acknowledgement unnoticed.
+                    let ops = vec![
+                        put(format!("{kind}/{name}/left"), &name),
+                        put(format!("{kind}/{name}/right"), &name),
+                    ];
+                    let revision =
+                        store.commit(Transaction { ops, relaxed }).await.unwrap().revision;
+                    // One write call per line, so that a kill cannot leave half an acknowledgement
+                    // unnoticed.
                     let line = format!("\nack {kind} {name} {revision} .\n");
                     std::io::stdout().write_all(line.as_bytes()).unwrap();
                 }
@@ -76,9 +87,14 @@ fn parse(line: &str) -> Option<Ack> {
     Some(Ack { kind: kind.into(), name: name.into(), revision: revision.parse().unwrap() })
 }
 
-/// Starts a writer, kills it after `kill_after` acknowledgements, and returns all it had acknowledged.
+/// Starts a writer, kills it after `kill_after` acknowledgements, and returns all it had
+/// acknowledged.
 fn write_and_kill(directory: &Path, kill_after: u64) -> Vec<Ack> {
-    let mut child = Command::new(std::env::current_exe().unwrap()).env(DIRECTORY_ENV, directory).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = Command::new(std::env::current_exe().unwrap())
+        .env(DIRECTORY_ENV, directory)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut acknowledged = Vec::new();
     let mut killed = false;
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
@@ -109,7 +125,10 @@ async fn no_acknowledged_write_is_lost() {
 
         let store = EmbeddedStore::open(directory.path(), EmbeddedOptions::default()).unwrap();
         let revision = store.revision().await.unwrap();
-        assert!(revision >= newest_acked, "round {round}: resumed at {revision}, but acknowledged {newest_acked}");
+        assert!(
+            revision >= newest_acked,
+            "round {round}: resumed at {revision}, but acknowledged {newest_acked}"
+        );
         let mut revisions: Vec<u64> = acks.iter().map(|ack| ack.revision).collect();
         revisions.sort_unstable();
         let count = revisions.len();
@@ -137,6 +156,9 @@ async fn no_acknowledged_write_is_lost() {
         newest_acked = revision;
     }
     let strict = acks.iter().filter(|ack| ack.kind == "strict").count();
-    println!("{ROUNDS} kills, {strict} strict and {} relaxed writes acknowledged", acks.len() - strict);
+    println!(
+        "{ROUNDS} kills, {strict} strict and {} relaxed writes acknowledged",
+        acks.len() - strict
+    );
     assert!(strict as u64 >= ROUNDS);
 }

@@ -6,9 +6,9 @@ use bytes::{Bytes, BytesMut};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 
-use crate::error::ExitError;
 use crate::{
     Socket, StreamOptions, TerminalSize,
+    error::ExitError,
     limits::{CLOSE_GRACE, READ_BYTES, TUNNEL_BYTES},
     outcome::parse_exit_code,
     spdy::{self, Headers, SpdyStream},
@@ -39,7 +39,9 @@ impl ResizeSender {
     ///
     /// Fails if the connection is closed.
     pub async fn send(&self, size: TerminalSize) -> Result<(), ConnectionClosed> {
-        self.0.send(Bytes::from(json!({"Width": size.width, "Height": size.height}).to_string())).await
+        self.0
+            .send(Bytes::from(json!({"Width": size.width, "Height": size.height}).to_string()))
+            .await
     }
 }
 
@@ -78,8 +80,10 @@ impl CommandClient {
             (requested.stderr && !requested.tty, "stderr"),
             (requested.tty, "resize"),
         ];
-        let names: Vec<&str> = names.into_iter().filter(|(requested, _)| *requested).map(|(_, name)| name).collect();
-        let headers = names.iter().map(|name| Headers(vec![("streamtype".into(), (*name).into())])).collect();
+        let names: Vec<&str> =
+            names.into_iter().filter(|(requested, _)| *requested).map(|(_, name)| name).collect();
+        let headers =
+            names.iter().map(|name| Headers(vec![("streamtype".into(), (*name).into())])).collect();
         let (connection, streams) = spdy::connect(socket, headers).await;
         let mut streams: Vec<(&str, SpdyStream)> = names.into_iter().zip(streams).collect();
         let mut take = |name: &str| {
@@ -87,7 +91,8 @@ impl CommandClient {
             Some(streams.swap_remove(index).1)
         };
         // The error stream is always requested.
-        let status_stream = take("error").map_or_else(|| tokio::sync::mpsc::channel(1).1, |stream| stream.incoming);
+        let status_stream =
+            take("error").map_or_else(|| tokio::sync::mpsc::channel(1).1, |stream| stream.incoming);
         CommandClient {
             stdin: take("stdin").map(|stream| stream.outgoing),
             stdout: take("stdout").map(|stream| stream.incoming),
@@ -101,10 +106,17 @@ impl CommandClient {
 /// Connects to `port` over a socket that has negotiated SPDY/3.1 port forwarding. Returns the data
 /// stream and the stream of error messages.
 pub async fn connect_port(socket: impl Socket, port: u16) -> (DuplexStream, Incoming) {
-    let headers =
-        |kind: &str| Headers(vec![("streamtype".into(), kind.into()), ("port".into(), port.to_string()), ("requestid".into(), "0".into())]);
-    let (connection, streams) = spdy::connect(socket, vec![headers("error"), headers("data")]).await;
-    let [error, data] = <[SpdyStream; 2]>::try_from(streams).expect("a stream for each header block");
+    let headers = |kind: &str| {
+        Headers(vec![
+            ("streamtype".into(), kind.into()),
+            ("port".into(), port.to_string()),
+            ("requestid".into(), "0".into()),
+        ])
+    };
+    let (connection, streams) =
+        spdy::connect(socket, vec![headers("error"), headers("data")]).await;
+    let [error, data] =
+        <[SpdyStream; 2]>::try_from(streams).expect("a stream for each header block");
     let (local, remote) = tokio::io::duplex(TUNNEL_BYTES);
     tokio::spawn(async move {
         let _connection = connection;
@@ -113,7 +125,9 @@ pub async fn connect_port(socket: impl Socket, port: u16) -> (DuplexStream, Inco
         let upload = async {
             let mut buffer = BytesMut::new();
             buffer.reserve(READ_BYTES);
-            while read.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) && outgoing.send(buffer.split().freeze()).await.is_ok() {
+            while read.read_buf(&mut buffer).await.is_ok_and(|count| count > 0)
+                && outgoing.send(buffer.split().freeze()).await.is_ok()
+            {
                 buffer.reserve(READ_BYTES);
             }
             outgoing.end().await;
@@ -148,7 +162,8 @@ mod tests {
     async fn port_forward_round_trip() {
         let (client_socket, server_socket) = tokio::io::duplex(1000);
         let server = tokio::spawn(async move {
-            let mut forward = PortForward::open(server_socket, Protocol::SpdyPorts, &[]).await.unwrap();
+            let mut forward =
+                PortForward::open(server_socket, Protocol::SpdyPorts, &[]).await.unwrap();
             let mut connection = forward.connections.recv().await.unwrap();
             assert_eq!(connection.port, 8080);
             while let Some(bytes) = connection.incoming.recv().await {
@@ -177,7 +192,10 @@ mod tests {
             let (client_socket, server_socket) = tokio::io::duplex(1000);
             let requested = StreamOptions { stdin: true, stdout: true, stderr: true, tty };
             let server = tokio::spawn(async move {
-                let mut command = RemoteCommand::open(server_socket, Protocol::SpdyCommand, requested).await.unwrap();
+                let mut command =
+                    RemoteCommand::open(server_socket, Protocol::SpdyCommand, requested)
+                        .await
+                        .unwrap();
                 if let Some(resize) = &mut command.resize {
                     assert_eq!(resize.next().await, Some(TerminalSize { width: 100, height: 30 }));
                 }
@@ -189,7 +207,10 @@ mod tests {
                 }
                 stdout.send("over".into()).await.unwrap();
                 drop((stdin, command.resize));
-                command.status.finish(&Outcome::Exited { code: 7, command: vec!["x".into()] }).await;
+                command
+                    .status
+                    .finish(&Outcome::Exited { code: 7, command: vec!["x".into()] })
+                    .await;
             });
             let mut client = CommandClient::open(client_socket, requested).await;
             assert_eq!((client.resize.is_some(), client.stderr.is_none()), (tty, tty));

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use crate::error::OpenError;
 use crate::{
     Protocol, Socket,
+    error::OpenError,
     limits::{MAX_CONTROL_FRAME_BYTES, STREAM_CREATION_TIMEOUT},
     negotiation::MessageFormat,
     outcome::Outcome,
@@ -105,7 +105,8 @@ impl StatusSender {
     /// Sends the outcome and closes the connection. Send all output and drop every [`Incoming`]
     /// first.
     pub async fn finish(self, outcome: &Outcome) {
-        let payload = if self.plain_text { outcome.to_plain_text() } else { outcome.to_status_json() };
+        let payload =
+            if self.plain_text { outcome.to_plain_text() } else { outcome.to_status_json() };
         if !payload.is_empty() {
             let _ = self.error.send(Bytes::from(payload)).await;
         }
@@ -121,10 +122,21 @@ impl RemoteCommand {
     ///
     /// Returns [`OpenError`] if the client does not open valid streams in time, or if `protocol` is
     /// for port forwarding.
-    pub async fn open(socket: impl Socket, protocol: Protocol, requested: StreamOptions) -> Result<Self, OpenError> {
+    pub async fn open(
+        socket: impl Socket,
+        protocol: Protocol,
+        requested: StreamOptions,
+    ) -> Result<Self, OpenError> {
         match protocol {
-            Protocol::WebSocketCommand(format) => Ok(Self::over_websocket(socket, format, requested)),
-            Protocol::SpdyCommand => match tokio::time::timeout(STREAM_CREATION_TIMEOUT, Self::over_spdy(socket, requested)).await {
+            Protocol::WebSocketCommand(format) => {
+                Ok(Self::over_websocket(socket, format, requested))
+            }
+            Protocol::SpdyCommand => match tokio::time::timeout(
+                STREAM_CREATION_TIMEOUT,
+                Self::over_spdy(socket, requested),
+            )
+            .await
+            {
                 Ok(command) => command,
                 Err(_) => Err(OpenError::Timeout),
             },
@@ -132,15 +144,26 @@ impl RemoteCommand {
         }
     }
 
-    fn over_websocket(socket: impl Socket, format: MessageFormat, requested: StreamOptions) -> Self {
-        let readable: Vec<u8> =
-            [(requested.stdin, STDIN), (requested.tty, RESIZE)].iter().filter(|(requested, _)| *requested).map(|(_, channel)| *channel).collect();
+    fn over_websocket(
+        socket: impl Socket,
+        format: MessageFormat,
+        requested: StreamOptions,
+    ) -> Self {
+        let readable: Vec<u8> = [(requested.stdin, STDIN), (requested.tty, RESIZE)]
+            .iter()
+            .filter(|(requested, _)| *requested)
+            .map(|(_, channel)| *channel)
+            .collect();
         let mut channels = websocket::serve(socket, &readable, format, Some(ERROR));
         let outgoing = |channel: u8| Outgoing::new(u32::from(channel), channels.wire.clone());
         RemoteCommand {
             stdout: requested.stdout.then(|| outgoing(STDOUT)),
             stderr: (requested.stderr && !requested.tty).then(|| outgoing(STDERR)),
-            status: StatusSender { error: outgoing(ERROR), plain_text: format.plain_status, connection: channels.connection },
+            status: StatusSender {
+                error: outgoing(ERROR),
+                plain_text: format.plain_status,
+                connection: channels.connection,
+            },
             stdin: channels.incoming.remove(&STDIN),
             resize: channels.incoming.remove(&RESIZE).map(ResizeReceiver::new),
         }
@@ -149,7 +172,13 @@ impl RemoteCommand {
     async fn over_spdy(socket: impl Socket, requested: StreamOptions) -> Result<Self, OpenError> {
         let (connection, mut opened) = spdy::serve(socket);
         let mut streams: [Option<SpdyStream>; 5] = Default::default();
-        let expected = [true, requested.stdin, requested.stdout, requested.stderr && !requested.tty, requested.tty];
+        let expected = [
+            true,
+            requested.stdin,
+            requested.stdout,
+            requested.stderr && !requested.tty,
+            requested.tty,
+        ];
         let names = ["error", "stdin", "stdout", "stderr", "resize"];
         // Like the kubelet, check only the number of streams. Go clients set `tty` separately for
         // the query and the streams, often inconsistently.

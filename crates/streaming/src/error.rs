@@ -1,7 +1,9 @@
 //! Errors of streaming sessions.
 
-use crate::limits::{MAX_PORTS, STREAM_CREATION_TIMEOUT};
-use crate::negotiation::Protocol;
+use crate::{
+    limits::{MAX_PORTS, STREAM_CREATION_TIMEOUT},
+    negotiation::Protocol,
+};
 
 /// A failure to open an exec, attach or port-forward session.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

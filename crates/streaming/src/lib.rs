@@ -38,9 +38,9 @@ pub mod stream;
 pub mod websocket;
 
 pub use client::{CommandClient, connect_port};
-pub use command::{StatusSender, RemoteCommand, ResizeReceiver, StreamOptions, TerminalSize};
+pub use command::{RemoteCommand, ResizeReceiver, StatusSender, StreamOptions, TerminalSize};
 pub use error::{ExitError, OpenError};
-pub use negotiation::{Negotiated, MessageFormat, Protocol, Purpose, NegotiationError, negotiate};
+pub use negotiation::{MessageFormat, Negotiated, NegotiationError, Protocol, Purpose, negotiate};
 pub use outcome::Outcome;
 pub use port_forward::{PortConnection, PortForward};
 pub use stream::{Connection, Incoming, Outgoing};

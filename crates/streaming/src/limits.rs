@@ -20,7 +20,8 @@ pub const PONG_PERIOD: Duration = Duration::from_secs(5);
 pub const STALLED_INPUT_PERIOD: Duration = Duration::from_secs(600);
 /// Largest SPDY control frame, in bytes.
 pub const MAX_CONTROL_FRAME_BYTES: usize = 64 * 1024;
-/// Largest header block of a SPDY stream after decompression, in bytes. Each open stream keeps its own.
+/// Largest header block of a SPDY stream after decompression, in bytes. Each open stream keeps its
+/// own.
 pub const MAX_HEADER_BLOCK_BYTES: usize = 4 * 1024;
 /// The maximum number of headers per block. Clients send three.
 pub const MAX_HEADERS: usize = 16;

@@ -50,14 +50,17 @@ pub struct NegotiationError {
     /// HTTP status code.
     pub code: u16,
     pub message: String,
-    /// Protocols that would have been accepted, for the header `X-Accepted-Stream-Protocol-Versions`.
+    /// Protocols that would have been accepted, for the header
+    /// `X-Accepted-Stream-Protocol-Versions`.
     pub accepted: Vec<&'static str>,
 }
 
 /// The header in which SPDY clients offer protocols and the server selects one.
-pub const STREAM_PROTOCOL_VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+pub const STREAM_PROTOCOL_VERSION: HeaderName =
+    HeaderName::from_static("x-stream-protocol-version");
 /// The header that lists the supported protocols in a rejection.
-pub const ACCEPTED_STREAM_PROTOCOL_VERSIONS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
+pub const ACCEPTED_STREAM_PROTOCOL_VERSIONS: HeaderName =
+    HeaderName::from_static("x-accepted-stream-protocol-versions");
 
 /// The `Upgrade` header value of the only SPDY version that Kubernetes clients use.
 pub const SPDY: &str = "SPDY/3.1";
@@ -68,16 +71,24 @@ const SPDY_PORT_FORWARD: &str = "portforward.k8s.io";
 const WEBSOCKET: &str = "websocket";
 
 type Offer = (&'static str, Protocol);
-const BINARY: MessageFormat = MessageFormat { base64: false, close_channels: false, plain_status: false };
+const BINARY: MessageFormat =
+    MessageFormat { base64: false, close_channels: false, plain_status: false };
 const BASE64: MessageFormat = MessageFormat { base64: true, ..BINARY };
 /// Used when a WebSocket client offers no subprotocol.
-const DEFAULT_COMMAND_PROTOCOL: Protocol = Protocol::WebSocketCommand(MessageFormat { plain_status: true, ..BINARY });
+const DEFAULT_COMMAND_PROTOCOL: Protocol =
+    Protocol::WebSocketCommand(MessageFormat { plain_status: true, ..BINARY });
 const WEBSOCKET_COMMANDS: &[Offer] = &[
-    ("v5.channel.k8s.io", Protocol::WebSocketCommand(MessageFormat { close_channels: true, ..BINARY })),
+    (
+        "v5.channel.k8s.io",
+        Protocol::WebSocketCommand(MessageFormat { close_channels: true, ..BINARY }),
+    ),
     ("v4.channel.k8s.io", Protocol::WebSocketCommand(BINARY)),
     ("v4.base64.channel.k8s.io", Protocol::WebSocketCommand(BASE64)),
     ("channel.k8s.io", DEFAULT_COMMAND_PROTOCOL),
-    ("base64.channel.k8s.io", Protocol::WebSocketCommand(MessageFormat { plain_status: true, ..BASE64 })),
+    (
+        "base64.channel.k8s.io",
+        Protocol::WebSocketCommand(MessageFormat { plain_status: true, ..BASE64 }),
+    ),
 ];
 const SPDY_COMMANDS: &[Offer] = &[(SPDY_COMMAND, Protocol::SpdyCommand)];
 const WEBSOCKET_PORTS: &[Offer] = &[
@@ -96,14 +107,20 @@ const SPDY_PORTS: &[Offer] = &[(SPDY_PORT_FORWARD, Protocol::SpdyPorts)];
 /// Returns [`NegotiationError`] if the request is not a valid WebSocket or SPDY upgrade, or offers
 /// no supported protocol.
 pub fn negotiate(purpose: Purpose, headers: &HeaderMap) -> Result<Negotiated, NegotiationError> {
-    let wants = |name: &str| header_tokens(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case(name));
-    if !header_tokens(headers, header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade")) {
+    let wants = |name: &str| {
+        header_tokens(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case(name))
+    };
+    if !header_tokens(headers, header::CONNECTION)
+        .any(|token| token.eq_ignore_ascii_case("upgrade"))
+    {
         return Err(bad_request("Upgrade request required"));
     }
     match (wants(WEBSOCKET), wants(SPDY)) {
         (true, _) => negotiate_websocket(purpose, headers),
         (false, true) => negotiate_spdy(purpose, headers),
-        (false, false) => Err(bad_request(&format!("unable to upgrade: the Upgrade header must be {WEBSOCKET} or {SPDY}"))),
+        (false, false) => Err(bad_request(&format!(
+            "unable to upgrade: the Upgrade header must be {WEBSOCKET} or {SPDY}"
+        ))),
     }
 }
 
@@ -119,7 +136,9 @@ pub fn negotiate_watch(headers: &HeaderMap) -> Result<Option<HeaderMap>, Negotia
     }
     let mut response = accept_websocket(headers)?;
     // Browsers disconnect unless the server echoes one of their subprotocols.
-    if let Some(Ok(offered)) = header_tokens(headers, header::SEC_WEBSOCKET_PROTOCOL).next().map(HeaderValue::from_str) {
+    if let Some(Ok(offered)) =
+        header_tokens(headers, header::SEC_WEBSOCKET_PROTOCOL).next().map(HeaderValue::from_str)
+    {
         response.insert(header::SEC_WEBSOCKET_PROTOCOL, offered);
     }
     Ok(Some(response))
@@ -156,20 +175,28 @@ fn accept_websocket(headers: &HeaderMap) -> Result<HeaderMap, NegotiationError> 
     let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY) else {
         return Err(bad_request("unable to upgrade: Sec-WebSocket-Key is missing"));
     };
-    let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes())).map_err(|_| bad_request("unable to upgrade: Sec-WebSocket-Key"))?;
+    let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
+        .map_err(|_| bad_request("unable to upgrade: Sec-WebSocket-Key"))?;
     let mut response = upgrade_headers(WEBSOCKET);
     response.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     Ok(response)
 }
 
-fn negotiate_websocket(purpose: Purpose, headers: &HeaderMap) -> Result<Negotiated, NegotiationError> {
+fn negotiate_websocket(
+    purpose: Purpose,
+    headers: &HeaderMap,
+) -> Result<Negotiated, NegotiationError> {
     let mut response = accept_websocket(headers)?;
     let supported = match purpose {
         Purpose::Command => WEBSOCKET_COMMANDS,
         Purpose::PortForward => WEBSOCKET_PORTS,
     };
     if header_tokens(headers, header::SEC_WEBSOCKET_PROTOCOL).next().is_none() {
-        let protocol = if purpose == Purpose::Command { DEFAULT_COMMAND_PROTOCOL } else { Protocol::WebSocketPorts(BINARY) };
+        let protocol = if purpose == Purpose::Command {
+            DEFAULT_COMMAND_PROTOCOL
+        } else {
+            Protocol::WebSocketPorts(BINARY)
+        };
         return Ok(Negotiated { protocol, headers: response });
     }
     let (name, protocol) = choose(headers, header::SEC_WEBSOCKET_PROTOCOL, supported, 400)?;
@@ -196,20 +223,29 @@ fn upgrade_headers(protocol: &'static str) -> HeaderMap {
 }
 
 /// Returns the client's first offer that is supported.
-fn choose<T: Copy>(headers: &HeaderMap, name: HeaderName, supported: &[(&'static str, T)], code: u16) -> Result<(&'static str, T), NegotiationError> {
+fn choose<T: Copy>(
+    headers: &HeaderMap,
+    name: HeaderName,
+    supported: &[(&'static str, T)],
+    code: u16,
+) -> Result<(&'static str, T), NegotiationError> {
     let offered: Vec<&str> = header_tokens(headers, name).collect();
-    offered.iter().find_map(|offer| supported.iter().find(|(name, _)| name == offer).copied()).ok_or_else(|| {
-        let accepted: Vec<&str> = supported.iter().map(|(name, _)| *name).collect();
-        NegotiationError {
-            code,
-            message: format!(
-                "unable to upgrade: unable to negotiate protocol: client supports [{}], server accepts [{}]",
-                offered.join(" "),
-                accepted.join(" ")
-            ),
-            accepted,
-        }
-    })
+    offered
+        .iter()
+        .find_map(|offer| supported.iter().find(|(name, _)| name == offer).copied())
+        .ok_or_else(|| {
+            let accepted: Vec<&str> = supported.iter().map(|(name, _)| *name).collect();
+            NegotiationError {
+                code,
+                message: format!(
+                    "unable to upgrade: unable to negotiate protocol: client supports [{}], server \
+                 accepts [{}]",
+                    offered.join(" "),
+                    accepted.join(" ")
+                ),
+                accepted,
+            }
+        })
 }
 
 fn bad_request(message: &str) -> NegotiationError {
@@ -250,26 +286,49 @@ mod tests {
         ]
     }
 
-    fn try_negotiate(purpose: Purpose, headers: &[(&str, &str)]) -> Result<(Protocol, String), u16> {
+    fn try_negotiate(
+        purpose: Purpose,
+        headers: &[(&str, &str)],
+    ) -> Result<(Protocol, String), u16> {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
-            map.append(HeaderName::from_bytes(name.as_bytes()).unwrap(), HeaderValue::from_str(value).unwrap());
+            map.append(
+                HeaderName::from_bytes(name.as_bytes()).unwrap(),
+                HeaderValue::from_str(value).unwrap(),
+            );
         }
         let negotiated = negotiate(purpose, &map).map_err(|error| error.code)?;
-        let chosen = negotiated.headers.get(header::SEC_WEBSOCKET_PROTOCOL).or_else(|| negotiated.headers.get(STREAM_PROTOCOL_VERSION));
-        Ok((negotiated.protocol, chosen.map(|chosen| chosen.to_str().unwrap().to_owned()).unwrap_or_default()))
+        let chosen = negotiated
+            .headers
+            .get(header::SEC_WEBSOCKET_PROTOCOL)
+            .or_else(|| negotiated.headers.get(STREAM_PROTOCOL_VERSION));
+        Ok((
+            negotiated.protocol,
+            chosen.map(|chosen| chosen.to_str().unwrap().to_owned()).unwrap_or_default(),
+        ))
     }
 
     #[test]
     fn selects_from_offered_protocols() {
         use Protocol::*;
         use Purpose::*;
-        let spdy_ports = [("connection", "upgrade"), ("upgrade", "SPDY/3.1"), ("x-stream-protocol-version", "portforward.k8s.io")];
+        let spdy_ports = [
+            ("connection", "upgrade"),
+            ("upgrade", "SPDY/3.1"),
+            ("x-stream-protocol-version", "portforward.k8s.io"),
+        ];
         let spdy_none = [("connection", "upgrade"), ("upgrade", "SPDY/3.1")];
-        let spdy_old = [("connection", "upgrade"), ("upgrade", "SPDY/3.1"), ("x-stream-protocol-version", "v2.channel.k8s.io")];
+        let spdy_old = [
+            ("connection", "upgrade"),
+            ("upgrade", "SPDY/3.1"),
+            ("x-stream-protocol-version", "v2.channel.k8s.io"),
+        ];
         let no_upgrade = [("upgrade", "websocket")];
         let h2c = [("connection", "upgrade"), ("upgrade", "h2c")];
-        let v5 = (WebSocketCommand(MessageFormat { close_channels: true, ..BINARY }), "v5.channel.k8s.io".to_owned());
+        let v5 = (
+            WebSocketCommand(MessageFormat { close_channels: true, ..BINARY }),
+            "v5.channel.k8s.io".to_owned(),
+        );
         let v4 = (WebSocketCommand(BINARY), "v4.channel.k8s.io".to_owned());
         let old = MessageFormat { plain_status: true, ..BINARY };
         let tunnel = (TunnelledSpdyPorts, "SPDY/3.1+portforward.k8s.io".to_owned());
@@ -279,12 +338,23 @@ mod tests {
             (Command, &websocket("v5.channel.k8s.io"), Ok(v5.clone())),
             (Command, &websocket("v5.channel.k8s.io,v4.channel.k8s.io"), Ok(v5)),
             (Command, &websocket("v4.channel.k8s.io, v5.channel.k8s.io"), Ok(v4)),
-            (Command, &websocket("v4.base64.channel.k8s.io"), Ok((WebSocketCommand(BASE64), "v4.base64.channel.k8s.io".into()))),
-            (Command, &websocket("channel.k8s.io"), Ok((WebSocketCommand(old), "channel.k8s.io".into()))),
+            (
+                Command,
+                &websocket("v4.base64.channel.k8s.io"),
+                Ok((WebSocketCommand(BASE64), "v4.base64.channel.k8s.io".into())),
+            ),
+            (
+                Command,
+                &websocket("channel.k8s.io"),
+                Ok((WebSocketCommand(old), "channel.k8s.io".into())),
+            ),
             (
                 Command,
                 &websocket("base64.channel.k8s.io"),
-                Ok((WebSocketCommand(MessageFormat { base64: true, ..old }), "base64.channel.k8s.io".into())),
+                Ok((
+                    WebSocketCommand(MessageFormat { base64: true, ..old }),
+                    "base64.channel.k8s.io".into(),
+                )),
             ),
             (Command, &websocket("v9.channel.k8s.io"), Err(400)),
             // Some clients offer no subprotocol.
@@ -297,7 +367,11 @@ mod tests {
             (Command, &spdy_ports, Err(403)),
             (PortForward, &spdy_ports, Ok((SpdyPorts, "portforward.k8s.io".into()))),
             (PortForward, &websocket("SPDY/3.1+portforward.k8s.io"), Ok(tunnel)),
-            (PortForward, &websocket("v4.channel.k8s.io"), Ok((WebSocketPorts(BINARY), "v4.channel.k8s.io".into()))),
+            (
+                PortForward,
+                &websocket("v4.channel.k8s.io"),
+                Ok((WebSocketPorts(BINARY), "v4.channel.k8s.io".into())),
+            ),
             (PortForward, SPDY_EXEC, Err(403)),
             (PortForward, &websocket("")[..4], Ok((WebSocketPorts(BINARY), String::new()))),
         ];
@@ -310,12 +384,22 @@ mod tests {
     fn derives_websocket_accept_key() {
         let mut map = HeaderMap::new();
         for (name, value) in websocket("v5.channel.k8s.io") {
-            map.append(HeaderName::from_bytes(name.as_bytes()).unwrap(), HeaderValue::from_str(value).unwrap());
+            map.append(
+                HeaderName::from_bytes(name.as_bytes()).unwrap(),
+                HeaderValue::from_str(value).unwrap(),
+            );
         }
         let negotiated = negotiate(Purpose::Command, &map).unwrap();
         // The example of RFC 6455, 1.3.
-        assert_eq!(negotiated.headers[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert_eq!(
+            negotiated.headers[header::SEC_WEBSOCKET_ACCEPT],
+            "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+        );
         let watch = negotiate_watch(&map).unwrap().unwrap();
-        assert_eq!(watch[header::SEC_WEBSOCKET_PROTOCOL], "v5.channel.k8s.io", "a watch echoes any subprotocol");
+        assert_eq!(
+            watch[header::SEC_WEBSOCKET_PROTOCOL],
+            "v5.channel.k8s.io",
+            "a watch echoes any subprotocol"
+        );
     }
 }

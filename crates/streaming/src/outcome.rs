@@ -19,15 +19,26 @@ impl Outcome {
     pub fn to_status_json(&self) -> Vec<u8> {
         let quoted = |text: &str| Value::from(text).to_string();
         let rest = match self {
-            Outcome::Exited { code: 0, .. } => return br#"{"metadata":{},"status":"Success"}"#.to_vec(),
+            Outcome::Exited { code: 0, .. } => {
+                return br#"{"metadata":{},"status":"Success"}"#.to_vec();
+            }
             Outcome::Exited { code, .. } => {
-                format!(r#""reason":"NonZeroExitCode","details":{{"causes":[{{"reason":"ExitCode","message":"{code}"}}]}}"#)
+                format!(
+                    r#""reason":"NonZeroExitCode","details":{{"causes":[{{"reason":"ExitCode","message":"{code}"}}]}}"#
+                )
             }
             Outcome::Failed(reason) => {
-                format!(r#""reason":"InternalError","details":{{"causes":[{{"message":{}}}]}},"code":500"#, quoted(reason))
+                format!(
+                    r#""reason":"InternalError","details":{{"causes":[{{"message":{}}}]}},"code":500"#,
+                    quoted(reason)
+                )
             }
         };
-        format!(r#"{{"metadata":{{}},"status":"Failure","message":{},{rest}}}"#, quoted(&self.message())).into_bytes()
+        format!(
+            r#"{{"metadata":{{}},"status":"Failure","message":{},{rest}}}"#,
+            quoted(&self.message())
+        )
+        .into_bytes()
     }
 
     /// Encodes the outcome for protocols before v4, which have no `Status`.
@@ -40,7 +51,11 @@ impl Outcome {
         match self {
             Outcome::Exited { code: 0, .. } => String::new(),
             Outcome::Exited { code, command } => {
-                format!("command terminated with non-zero exit code: error executing command [{}], exit code {code}", command.join(" "))
+                format!(
+                    "command terminated with non-zero exit code: error executing command [{}], \
+                     exit code {code}",
+                    command.join(" ")
+                )
             }
             Outcome::Failed(reason) => format!("Internal error occurred: {reason}"),
         }
@@ -64,9 +79,15 @@ pub fn parse_exit_code(payload: &[u8]) -> Result<i32, ExitError> {
         return Ok(0);
     }
     let causes = status["details"]["causes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let code = causes.iter().find(|cause| cause["reason"] == "ExitCode").and_then(|cause| cause["message"].as_str()?.parse().ok());
-    code.filter(|_| status["reason"] == "NonZeroExitCode")
-        .ok_or_else(|| ExitError::Remote(status["message"].as_str().unwrap_or("the command failed without a message").to_owned()))
+    let code = causes
+        .iter()
+        .find(|cause| cause["reason"] == "ExitCode")
+        .and_then(|cause| cause["message"].as_str()?.parse().ok());
+    code.filter(|_| status["reason"] == "NonZeroExitCode").ok_or_else(|| {
+        ExitError::Remote(
+            status["message"].as_str().unwrap_or("the command failed without a message").to_owned(),
+        )
+    })
 }
 
 #[cfg(test)]
@@ -77,7 +98,10 @@ mod tests {
     fn status_round_trips() {
         let args = |args: &[&str]| args.iter().map(|arg| (*arg).to_owned()).collect();
         let cases = [
-            (Outcome::Exited { code: 0, command: args(&["x"]) }, r#"{"metadata":{},"status":"Success"}"#),
+            (
+                Outcome::Exited { code: 0, command: args(&["x"]) },
+                r#"{"metadata":{},"status":"Success"}"#,
+            ),
             (
                 Outcome::Exited { code: 3, command: args(&["sh", "-c", "exit 3"]) },
                 concat!(
@@ -97,11 +121,16 @@ mod tests {
             assert_eq!(String::from_utf8_lossy(&outcome.to_status_json()), expected);
             let expected_code = match &outcome {
                 Outcome::Exited { code, .. } => Ok(*code),
-                Outcome::Failed(reason) => Err(ExitError::Remote(format!("Internal error occurred: {reason}"))),
+                Outcome::Failed(reason) => {
+                    Err(ExitError::Remote(format!("Internal error occurred: {reason}")))
+                }
             };
             assert_eq!(parse_exit_code(expected.as_bytes()), expected_code);
         }
-        assert_eq!(parse_exit_code(b"no such container"), Err(ExitError::Remote("no such container".into())));
+        assert_eq!(
+            parse_exit_code(b"no such container"),
+            Err(ExitError::Remote("no such container".into()))
+        );
         assert!(parse_exit_code(b"").is_err() && parse_exit_code(b"{}").is_err());
     }
 }

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::error::OpenError;
 use crate::{
     Protocol, Socket,
+    error::OpenError,
     limits::{MAX_PORTS, MAX_SPDY_STREAMS, STREAM_QUEUE_CAPACITY},
     negotiation::MessageFormat,
     spdy::{self, SpdyStream},
@@ -48,7 +48,11 @@ impl PortForward {
     /// # Errors
     ///
     /// Returns [`OpenError`] if `protocol` is for exec or attach, or if [`check_ports`] fails.
-    pub async fn open(socket: impl Socket, protocol: Protocol, ports: &[u16]) -> Result<Self, OpenError> {
+    pub async fn open(
+        socket: impl Socket,
+        protocol: Protocol,
+        ports: &[u16],
+    ) -> Result<Self, OpenError> {
         match protocol {
             Protocol::WebSocketPorts(format) => Self::over_websocket(socket, ports, format).await,
             Protocol::SpdyPorts => Ok(Self::over_spdy(socket)),
@@ -57,14 +61,20 @@ impl PortForward {
         }
     }
 
-    async fn over_websocket(socket: impl Socket, ports: &[u16], format: MessageFormat) -> Result<Self, OpenError> {
+    async fn over_websocket(
+        socket: impl Socket,
+        ports: &[u16],
+        format: MessageFormat,
+    ) -> Result<Self, OpenError> {
         check_ports(ports)?;
         let data: Vec<u8> = (0..ports.len()).map(|index| (2 * index) as u8).collect();
         let mut channels = websocket::serve(socket, &data, format, None);
         let (sender, connections) = mpsc::channel(ports.len());
         for (channel, port) in data.into_iter().zip(ports) {
-            let (outgoing, error) =
-                (Outgoing::new(u32::from(channel), channels.wire.clone()), Outgoing::new(u32::from(channel) + 1, channels.wire.clone()));
+            let (outgoing, error) = (
+                Outgoing::new(u32::from(channel), channels.wire.clone()),
+                Outgoing::new(u32::from(channel) + 1, channels.wire.clone()),
+            );
             // Every channel begins with its port.
             let first = Bytes::copy_from_slice(&port.to_le_bytes());
             let _ = outgoing.send(first.clone()).await;
@@ -76,7 +86,8 @@ impl PortForward {
                 disconnected.await;
                 let _ = reset_sender.send(());
             });
-            let _ = sender.send(PortConnection { port: *port, incoming, outgoing, error, reset }).await;
+            let _ =
+                sender.send(PortConnection { port: *port, incoming, outgoing, error, reset }).await;
         }
         Ok(PortForward { connection: channels.connection, connections, fixed: true })
     }
@@ -123,19 +134,28 @@ impl PendingStreams {
     fn add(&mut self, stream: SpdyStream) -> Option<PortConnection> {
         let request = stream.headers.get("requestid").unwrap_or_default().to_owned();
         let Some(partner) = self.waiting.remove(&request) else {
-            self.waiting.retain(|_, waiting| waiting.reset.try_recv() == Err(oneshot::error::TryRecvError::Empty));
+            self.waiting.retain(|_, waiting| {
+                waiting.reset.try_recv() == Err(oneshot::error::TryRecvError::Empty)
+            });
             if self.waiting.len() < MAX_SPDY_STREAMS {
                 self.waiting.insert(request, stream);
             }
             return None;
         };
-        let kind = |stream: &SpdyStream| stream.headers.get("streamtype").unwrap_or_default().to_owned();
+        let kind =
+            |stream: &SpdyStream| stream.headers.get("streamtype").unwrap_or_default().to_owned();
         let (error, data) = match (kind(&partner).as_str(), kind(&stream).as_str()) {
             ("error", "data") => (partner, stream),
             ("data", "error") => (stream, partner),
             _ => return None,
         };
         let port = data.headers.get("port")?.parse().ok().filter(|port| *port > 0)?;
-        Some(PortConnection { port, incoming: data.incoming, outgoing: data.outgoing, error: error.outgoing, reset: data.reset })
+        Some(PortConnection {
+            port,
+            incoming: data.incoming,
+            outgoing: data.outgoing,
+            error: error.outgoing,
+            reset: data.reset,
+        })
     }
 }

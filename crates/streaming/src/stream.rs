@@ -79,7 +79,12 @@ pub struct Connection {
 impl Connection {
     /// `closed` must be set when either reading or writing ends, because the reader may be blocked
     /// on a full stream queue.
-    pub(crate) fn new(wire: mpsc::Sender<WriteCommand>, reader: JoinHandle<()>, writer: JoinHandle<()>, closed: watch::Receiver<bool>) -> Self {
+    pub(crate) fn new(
+        wire: mpsc::Sender<WriteCommand>,
+        reader: JoinHandle<()>,
+        writer: JoinHandle<()>,
+        closed: watch::Receiver<bool>,
+    ) -> Self {
         Connection { wire, reader, writer, closed }
     }
 

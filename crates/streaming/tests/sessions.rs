@@ -15,8 +15,10 @@ use tokio_tungstenite::{
     tungstenite::{Message, protocol::Role},
 };
 
-const STREAMS: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
-const TERMINAL: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: false, tty: true };
+const STREAMS: StreamOptions =
+    StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+const TERMINAL: StreamOptions =
+    StreamOptions { stdin: true, stdout: true, stderr: false, tty: true };
 
 /// Echoes stdin, prints the terminal size and exits with code 3.
 async fn serve(socket: DuplexStream, protocol: Protocol, streams: StreamOptions) {
@@ -48,7 +50,9 @@ async fn read_channels(client: &mut WebSocketStream<DuplexStream>) -> ([Vec<u8>;
     let mut channels: [Vec<u8>; 5] = Default::default();
     while let Some(Ok(message)) = client.next().await {
         match message {
-            Message::Binary(bytes) => channels[usize::from(bytes[0])].extend_from_slice(&bytes[1..]),
+            Message::Binary(bytes) => {
+                channels[usize::from(bytes[0])].extend_from_slice(&bytes[1..])
+            }
             Message::Close(frame) => return (channels, u16::from(frame.unwrap().code) == 1000),
             _ => {}
         }
@@ -62,7 +66,11 @@ async fn exec_over_legacy_base64_websocket() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
     let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     let format = MessageFormat { base64: true, plain_status: true, ..MessageFormat::default() };
-    let server = tokio::spawn(serve(server_socket, Protocol::WebSocketCommand(format), StreamOptions { stdin: false, ..TERMINAL }));
+    let server = tokio::spawn(serve(
+        server_socket,
+        Protocol::WebSocketCommand(format),
+        StreamOptions { stdin: false, ..TERMINAL },
+    ));
     client.send(Message::text("4eyJXaWR0aCI6ODAsIkhlaWdodCI6MjR9")).await.unwrap();
     let mut received = Vec::new();
     while let Some(Ok(message)) = client.next().await {
@@ -79,14 +87,24 @@ async fn exec_over_legacy_base64_websocket() {
 #[tokio::test]
 async fn exec_over_websocket() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
-    let server = tokio::spawn(serve(server_socket, Protocol::WebSocketCommand(MessageFormat { close_channels: true, ..MessageFormat::default() }), STREAMS));
+    let server = tokio::spawn(serve(
+        server_socket,
+        Protocol::WebSocketCommand(MessageFormat {
+            close_channels: true,
+            ..MessageFormat::default()
+        }),
+        STREAMS,
+    ));
     let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     for message in [&b"\x00"[..], b"\x00hello ", b"\x00world", b"\xff\x00"] {
         client.send(Message::Binary(Bytes::from_static(message))).await.unwrap();
     }
     client.send(Message::Ping(Bytes::from_static(b"p"))).await.unwrap();
     let (channels, closed) = read_channels(&mut client).await;
-    assert_eq!((channels[1].as_slice(), channels[2].as_slice(), closed), (&b"hello world0x0"[..], &b"warning"[..], true));
+    assert_eq!(
+        (channels[1].as_slice(), channels[2].as_slice(), closed),
+        (&b"hello world0x0"[..], &b"warning"[..], true)
+    );
     assert_eq!(exit_code(&channels[3]), "3");
     drop(client);
     server.await.unwrap();
@@ -96,7 +114,13 @@ async fn exec_over_websocket() {
 #[tokio::test]
 async fn accepts_large_single_message() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
-    let mut command = RemoteCommand::open(server_socket, Protocol::WebSocketCommand(MessageFormat::default()), STREAMS).await.unwrap();
+    let mut command = RemoteCommand::open(
+        server_socket,
+        Protocol::WebSocketCommand(MessageFormat::default()),
+        STREAMS,
+    )
+    .await
+    .unwrap();
     let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     let size = 20 << 20;
     let archive = Message::Binary(Bytes::from(vec![0; 1 + size]));
@@ -117,7 +141,13 @@ async fn accepts_large_single_message() {
 #[tokio::test(start_paused = true)]
 async fn sends_pongs_while_stdin_is_blocked() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 20);
-    let command = RemoteCommand::open(server_socket, Protocol::WebSocketCommand(MessageFormat::default()), STREAMS).await.unwrap();
+    let command = RemoteCommand::open(
+        server_socket,
+        Protocol::WebSocketCommand(MessageFormat::default()),
+        STREAMS,
+    )
+    .await
+    .unwrap();
     let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     client.send(Message::Binary(Bytes::from(vec![0; 500_000]))).await.unwrap();
     for _ in 0..3 {
@@ -131,17 +161,29 @@ async fn sends_pongs_while_stdin_is_blocked() {
 async fn tty_over_v4_websocket() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
     let server = tokio::spawn(async move {
-        let mut client = RemoteCommand::open(server_socket, Protocol::WebSocketCommand(MessageFormat::default()), TERMINAL).await.unwrap();
+        let mut client = RemoteCommand::open(
+            server_socket,
+            Protocol::WebSocketCommand(MessageFormat::default()),
+            TERMINAL,
+        )
+        .await
+        .unwrap();
         assert!(client.stderr.is_none());
         let size = client.resize.as_mut().unwrap().next().await;
         let input = client.stdin.as_mut().unwrap().recv().await;
         (size, input, client)
     });
     let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
-    client.send(Message::Binary(Bytes::from_static(b"\x04{\"Width\":80,\"Height\":24}"))).await.unwrap();
+    client
+        .send(Message::Binary(Bytes::from_static(b"\x04{\"Width\":80,\"Height\":24}")))
+        .await
+        .unwrap();
     client.send(Message::Binary(Bytes::from_static(b"\x00ls\n"))).await.unwrap();
     let (size, input, command) = server.await.unwrap();
-    assert_eq!((size, input), (Some(TerminalSize { width: 80, height: 24 }), Some(Bytes::from_static(b"ls\n"))));
+    assert_eq!(
+        (size, input),
+        (Some(TerminalSize { width: 80, height: 24 }), Some(Bytes::from_static(b"ls\n")))
+    );
     let disconnected = command.status.disconnected();
     drop(client);
     disconnected.await;
@@ -166,7 +208,9 @@ impl Client {
     }
 
     async fn open(&mut self, stream: u32, headers: &[(&str, &str)]) {
-        let headers = Headers(headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect());
+        let headers = Headers(
+            headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        );
         self.send(Frame::SynStream { stream, headers, last: false }).await;
     }
 
@@ -228,7 +272,10 @@ async fn exec_over_spdy() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!((output.as_slice(), exit_code(&status).as_str(), replies, pinged), (&b"in100x30"[..], "3", 4, true));
+    assert_eq!(
+        (output.as_slice(), exit_code(&status).as_str(), replies, pinged),
+        (&b"in100x30"[..], "3", 4, true)
+    );
     drop(client);
     server.await.unwrap();
 }
@@ -255,13 +302,20 @@ async fn forward(socket: DuplexStream, protocol: Protocol, ports: &[u16]) {
 
 async fn check_two_connections(mut client: Client) {
     for (request, error, port) in [("0", 1, "80"), ("1", 5, "81")] {
-        client.open(error, &[("streamtype", "error"), ("port", port), ("requestid", request)]).await;
+        client
+            .open(error, &[("streamtype", "error"), ("port", port), ("requestid", request)])
+            .await;
         client.data(error, b"", true).await;
-        client.open(error + 2, &[("streamtype", "data"), ("port", port), ("requestid", request)]).await;
+        client
+            .open(error + 2, &[("streamtype", "data"), ("port", port), ("requestid", request)])
+            .await;
     }
     client.data(3, b"ping", true).await;
     let (data, replies) = client.read(&[1, 3, 5, 7]).await;
-    assert_eq!((data, replies), (vec![b"".to_vec(), b"ping".to_vec(), b"refused".to_vec(), b"".to_vec()], 4));
+    assert_eq!(
+        (data, replies),
+        (vec![b"".to_vec(), b"ping".to_vec(), b"refused".to_vec(), b"".to_vec()], 4)
+    );
     // Reused and even stream IDs are rejected.
     client.open(3, &[("streamtype", "data")]).await;
     assert_eq!(client.next().await, Some(Frame::RstStream { stream: 3, status: 3 }));
@@ -283,7 +337,8 @@ async fn port_forward_over_tunnelled_spdy() {
     let server = tokio::spawn(forward(server_socket, Protocol::TunnelledSpdyPorts, &[]));
     let (inner, outer) = tokio::io::duplex(1 << 16);
     let tunnel = tokio::spawn(async move {
-        let (mut sink, mut messages) = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await.split();
+        let (mut sink, mut messages) =
+            WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await.split();
         let (mut read, mut write) = tokio::io::split(outer);
         let outbound = async {
             let mut buffer = [0; 100];
@@ -309,7 +364,11 @@ async fn port_forward_over_tunnelled_spdy() {
 #[tokio::test]
 async fn port_forward_over_websocket() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
-    let server = tokio::spawn(forward(server_socket, Protocol::WebSocketPorts(MessageFormat::default()), &[80, 81]));
+    let server = tokio::spawn(forward(
+        server_socket,
+        Protocol::WebSocketPorts(MessageFormat::default()),
+        &[80, 81],
+    ));
     let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     client.send(Message::Binary(Bytes::from_static(b"\x00hello"))).await.unwrap();
     let mut channels: [Vec<u8>; 4] = Default::default();
@@ -334,17 +393,29 @@ async fn detects_disconnect_while_stdin_is_blocked() {
             let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
             for (stream, kind) in [(1, "error"), (3, "stdin")] {
                 encoder.write(
-                    &Frame::SynStream { stream, headers: Headers(vec![("streamtype".into(), kind.into())]), last: false },
+                    &Frame::SynStream {
+                        stream,
+                        headers: Headers(vec![("streamtype".into(), kind.into())]),
+                        last: false,
+                    },
                     &mut sent,
                 );
             }
             encoder.write(&Frame::Data { stream: 3, bytes: input.clone(), last: false }, &mut sent);
             client_socket.write_all(&sent).await.unwrap();
         } else {
-            WebSocketStream::from_raw_socket(&mut client_socket, Role::Client, None).await.send(Message::Binary(input.clone())).await.unwrap();
+            WebSocketStream::from_raw_socket(&mut client_socket, Role::Client, None)
+                .await
+                .send(Message::Binary(input.clone()))
+                .await
+                .unwrap();
         }
         let command = RemoteCommand::open(server_socket, protocol, streams).await.unwrap();
-        let is_disconnected = async || tokio::time::timeout(Duration::from_secs(1300), command.status.disconnected()).await.is_ok();
+        let is_disconnected = async || {
+            tokio::time::timeout(Duration::from_secs(1300), command.status.disconnected())
+                .await
+                .is_ok()
+        };
         assert!(!is_disconnected().await);
         drop(client_socket);
         assert!(is_disconnected().await);

@@ -54,7 +54,10 @@ mod tests {
             (&["two\nlines"], "two lines"),
         ];
         for (messages, line) in rows {
-            let error = messages.iter().rev().fold(None, |cause, text| Some(Box::new(TestError(text, cause))));
+            let error = messages
+                .iter()
+                .rev()
+                .fold(None, |cause, text| Some(Box::new(TestError(text, cause))));
             assert_eq!(error.map(|error| format_error_chain(&*error)).as_deref(), Some(line));
         }
     }

@@ -50,18 +50,29 @@ impl LogQueue {
         let mut state = self.state();
         state.writing = false;
         self.0.1.notify_all();
-        let mut state = self.0.1.wait_while(state, |state| state.buffer.is_empty()).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self
+            .0
+            .1
+            .wait_while(state, |state| state.buffer.is_empty())
+            .unwrap_or_else(PoisonError::into_inner);
         state.writing = true;
         let mut lines = std::mem::take(&mut state.buffer);
         if let dropped @ 1.. = std::mem::take(&mut state.dropped) {
-            lines.extend(format!("piecework: {dropped} log lines were dropped because the reader was too slow\n").bytes());
+            lines.extend(
+                format!(
+                    "piecework: {dropped} log lines were dropped because the reader was too slow\n"
+                )
+                .bytes(),
+            );
         }
         lines
     }
 
     /// Waits until all lines are written or a timeout expires.
     pub fn finish(&self) {
-        drop(self.0.1.wait_timeout_while(self.state(), LOG_FLUSH_TIMEOUT, |state| state.writing || !state.buffer.is_empty()));
+        drop(self.0.1.wait_timeout_while(self.state(), LOG_FLUSH_TIMEOUT, |state| {
+            state.writing || !state.buffer.is_empty()
+        }));
     }
 }
 
@@ -106,7 +117,10 @@ mod tests {
         while next < LINES {
             let line = lines.next().unwrap().unwrap();
             match line.strip_prefix("piecework: ") {
-                Some(note) => (next, gaps) = (next + note.split(' ').next().unwrap().parse::<usize>().unwrap(), gaps + 1),
+                Some(note) => {
+                    (next, gaps) =
+                        (next + note.split(' ').next().unwrap().parse::<usize>().unwrap(), gaps + 1)
+                }
                 None => {
                     assert_eq!(line.trim(), next.to_string());
                     next += 1;

@@ -17,7 +17,12 @@ use prometheus_client::{
 /// The encoder appends `_total` to the `name` of a counter and a full stop to `help`. Unlike with
 /// [`Registry::register`], a family is listed even before its first observation, so operators can
 /// discover it.
-pub fn register<M: Metric + Clone>(registry: &mut Registry, name: &str, help: &str, metric: M) -> M {
+pub fn register<M: Metric + Clone>(
+    registry: &mut Registry,
+    name: &str,
+    help: &str,
+    metric: M,
+) -> M {
     registry.register(name, help, AlwaysListed(metric.clone()));
     metric
 }
@@ -64,7 +69,8 @@ mod tests {
     #[test]
     fn lists_empty_families_and_escapes_labels() {
         let mut registry = Registry::default();
-        let jobs: Family<_, Counter> = register(&mut registry, "jobs", "Jobs created", Family::default());
+        let jobs: Family<_, Counter> =
+            register(&mut registry, "jobs", "Jobs created", Family::default());
         let header = "# HELP jobs_total Jobs created.\n# TYPE jobs_total counter\n";
         assert_eq!(encode(&registry), header);
 
@@ -75,6 +81,9 @@ mod tests {
 
     #[test]
     fn encodes_a_gauge_without_a_terminator() {
-        assert_eq!(encode_gauge("size", "Size", 7), "# HELP size Size.\n# TYPE size gauge\nsize 7\n");
+        assert_eq!(
+            encode_gauge("size", "Size", 7),
+            "# HELP size Size.\n# TYPE size gauge\nsize 7\n"
+        );
     }
 }

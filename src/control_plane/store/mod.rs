@@ -5,7 +5,9 @@ pub(crate) mod superseded;
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context, bail};
-use piecework_store::{EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, etcd::EtcdTls};
+use piecework_store::{
+    EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, etcd::EtcdTls,
+};
 
 use crate::{
     cli::store::{EtcdFlags, StoreChoice, StoreOptions},
@@ -52,7 +54,12 @@ impl StoreConfig {
     ///
     /// Fails if the store cannot be opened, is an incomplete copy, or was superseded by etcd.
     pub async fn open(self, state_dir: &Path) -> anyhow::Result<Arc<dyn Store>> {
-        let embedded = |synced| EmbeddedStore::open(&state_dir.join("store"), EmbeddedOptions { synced, ..EmbeddedOptions::default() });
+        let embedded = |synced| {
+            EmbeddedStore::open(
+                &state_dir.join("store"),
+                EmbeddedOptions { synced, ..EmbeddedOptions::default() },
+            )
+        };
         let store: Arc<dyn Store> = match self {
             StoreConfig::Embedded => {
                 superseded::ensure_not_marked(state_dir)?;
@@ -78,7 +85,10 @@ impl StoreOptions {
                 let etcd_flags = [
                     ("--etcd-ca", self.etcd.etcd_ca.is_some()),
                     ("--etcd-cert", self.etcd.etcd_cert.is_some()),
-                    ("--etcd-prefix", self.etcd.etcd_prefix != piecework_store::etcd::DEFAULT_PREFIX),
+                    (
+                        "--etcd-prefix",
+                        self.etcd.etcd_prefix != piecework_store::etcd::DEFAULT_PREFIX,
+                    ),
                 ];
                 if let Some((flag, _)) = etcd_flags.iter().find(|(_, is_set)| *is_set) {
                     bail!("{flag} requires --store etcd=URL");
@@ -87,7 +97,10 @@ impl StoreOptions {
             }
             StoreChoice::Etcd(endpoints) => {
                 let options = etcd_options(endpoints.clone(), &self.etcd)?;
-                StoreConfig::Etcd(EtcdOptions { prefix: format!("{}{sub_prefix}", options.prefix), ..options })
+                StoreConfig::Etcd(EtcdOptions {
+                    prefix: format!("{}{sub_prefix}", options.prefix),
+                    ..options
+                })
             }
         })
     }
@@ -99,13 +112,19 @@ impl StoreOptions {
 ///
 /// Fails if a certificate or key file cannot be read.
 pub fn etcd_options(endpoints: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<EtcdOptions> {
-    let read = |path: &Path| std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()));
+    let read = |path: &Path| {
+        std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+    };
     let client = match (&flags.etcd_cert, &flags.etcd_key) {
         (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),
         _ => None,
     };
     let tls = EtcdTls { ca: flags.etcd_ca.as_deref().map(read).transpose()?, client };
-    Ok(EtcdOptions { tls, prefix: flags.etcd_prefix.clone(), ..EtcdOptions::new(endpoints, process_identity()) })
+    Ok(EtcdOptions {
+        tls,
+        prefix: flags.etcd_prefix.clone(),
+        ..EtcdOptions::new(endpoints, process_identity())
+    })
 }
 
 /// Returns whether the data directory has an embedded store. Assumes that it does if the check

@@ -23,7 +23,8 @@ fn marker_path(state_dir: &Path) -> PathBuf {
 pub fn mark_stale(state_dir: &Path) -> anyhow::Result<()> {
     let marker = marker_path(state_dir);
     if has_embedded_store(state_dir) && !marker.exists() {
-        piecework_fs::private::write(&marker, "").with_context(|| format!("write {}", marker.display()))?;
+        piecework_fs::private::write(&marker, "")
+            .with_context(|| format!("write {}", marker.display()))?;
     }
     Ok(())
 }
@@ -37,7 +38,8 @@ pub fn ensure_not_marked(state_dir: &Path) -> anyhow::Result<()> {
     let marker = marker_path(state_dir);
     if marker.try_exists().with_context(|| format!("check for {}", marker.display()))? {
         bail!(
-            "the embedded store in {} is stale because its server has switched to etcd (use --store, or `etcdctl snapshot save` for backups); to use it anyway, remove {}",
+            "the embedded store in {} is stale because its server has switched to etcd (use \
+             --store, or `etcdctl snapshot save` for backups); to use it anyway, remove {}",
             state_dir.display(),
             marker.display()
         );

@@ -161,7 +161,8 @@ pub struct WatchesOptions {
     /// Number of Pods to update.
     #[arg(long, default_value_t = 100)]
     pub pods: u32,
-    /// The piecework binary to measure [default: $PIECEWORK_PROGRAM, or the one next to this binary].
+    /// The piecework binary to measure [default: $PIECEWORK_PROGRAM, or the one next to this
+    /// binary].
     #[arg(long, value_name = "PATH")]
     pub program: Option<PathBuf>,
 }
@@ -203,7 +204,13 @@ pub struct ServersOptions {
 pub struct ClusterOptions {
     /// Benchmark an existing cluster instead of starting a server. Use a disposable cluster without
     /// Nodes; created objects are not cleaned up.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["servers", "store", "store_limit", "memory_limit"])]
+    #[
+        arg(
+            long,
+            value_name = "FILE",
+            conflicts_with_all = ["servers", "store", "store_limit", "memory_limit"]
+        )
+    ]
     pub kubeconfig: Option<PathBuf>,
 }
 

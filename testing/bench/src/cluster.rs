@@ -59,7 +59,12 @@ impl BenchCluster {
     /// # Errors
     ///
     /// Fails if a directory or server cannot be set up, or if the external cluster has Nodes.
-    pub async fn start(work_dir: Option<&Path>, servers: &ServersOptions, cluster: Option<&Path>, nodes: u32) -> anyhow::Result<Self> {
+    pub async fn start(
+        work_dir: Option<&Path>,
+        servers: &ServersOptions,
+        cluster: Option<&Path>,
+        nodes: u32,
+    ) -> anyhow::Result<Self> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("piecework-bench-");
         let directory = match work_dir {
@@ -75,11 +80,18 @@ impl BenchCluster {
             Some(kubeconfig) => ensure_no_nodes(kubeconfig).await.map(|()| Vec::new())?,
             None => start_control_planes(directory.path(), servers, nodes).await?,
         };
-        let kubeconfigs = cluster.map(Path::to_owned).into_iter().chain(control_planes.iter().map(|control_plane| control_plane.kubeconfig.clone())).collect();
+        let kubeconfigs = cluster
+            .map(Path::to_owned)
+            .into_iter()
+            .chain(control_planes.iter().map(|control_plane| control_plane.kubeconfig.clone()))
+            .collect();
         // Keep node state on tmpfs if possible, because its I/O is not part of the benchmark.
+        let nodes_directory = tempfile::Builder::new()
+            .prefix("piecework-bench-nodes-")
+            .tempdir_in("/dev/shm")
+            .or_else(|_| tempfile::tempdir());
         let nodes_directory =
-            tempfile::Builder::new().prefix("piecework-bench-nodes-").tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        let nodes_directory = nodes_directory.context("failed to create a directory for the simulated nodes")?;
+            nodes_directory.context("failed to create a directory for the simulated nodes")?;
         let pki = Pki::open(&directory.path().join("nodes-pki"))?;
         let (stop, stopped) = watch::channel(false);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -99,11 +111,26 @@ impl BenchCluster {
             let runtime = Arc::new(ScriptedRuntime::new(clock.now()).without_start_history());
             let client = match cluster {
                 Some(kubeconfig) => with_limits(load_client(kubeconfig).await?),
-                None => control_planes[index as usize % control_planes.len()].component_client("simulated-node"),
+                None => control_planes[index as usize % control_planes.len()]
+                    .component_client("simulated-node"),
             };
-            agents.push(tokio::spawn(piecework_node::run(options, client, runtime, images.clone(), clock.clone(), stopped.clone())));
+            agents.push(tokio::spawn(piecework_node::run(
+                options,
+                client,
+                runtime,
+                images.clone(),
+                clock.clone(),
+                stopped.clone(),
+            )));
         }
-        Ok(BenchCluster { control_planes, kubeconfigs, agents, stop, _directories: [directory, nodes_directory], clients: AtomicUsize::new(0) })
+        Ok(BenchCluster {
+            control_planes,
+            kubeconfigs,
+            agents,
+            stop,
+            _directories: [directory, nodes_directory],
+            clients: AtomicUsize::new(0),
+        })
     }
 
     /// Returns a client with its own TLS connection to the next server.
@@ -121,7 +148,11 @@ impl BenchCluster {
     ///
     /// Fails if the kubeconfig cannot be loaded.
     pub async fn next_config(&self) -> anyhow::Result<kube::Config> {
-        load_config(&self.kubeconfigs[self.clients.fetch_add(1, Ordering::Relaxed) % self.kubeconfigs.len()]).await
+        load_config(
+            &self.kubeconfigs
+                [self.clients.fetch_add(1, Ordering::Relaxed) % self.kubeconfigs.len()],
+        )
+        .await
     }
 
     /// Returns whether the servers run in this process and count towards its memory and CPU usage.
@@ -131,7 +162,12 @@ impl BenchCluster {
 
     /// The size of the embedded store's file, if there is one.
     pub fn store_mebibytes(&self) -> Option<f64> {
-        let file = self.control_planes.first()?.kubeconfig.with_file_name("store").join(piecework_store::DATABASE_FILE);
+        let file = self
+            .control_planes
+            .first()?
+            .kubeconfig
+            .with_file_name("store")
+            .join(piecework_store::DATABASE_FILE);
         Some(file.metadata().ok()?.len() as f64 / f64::from(1 << 20))
     }
 
@@ -152,7 +188,11 @@ impl BenchCluster {
     }
 }
 
-async fn start_control_planes(directory: &Path, servers: &ServersOptions, nodes: u32) -> anyhow::Result<Vec<ControlPlane>> {
+async fn start_control_planes(
+    directory: &Path,
+    servers: &ServersOptions,
+    nodes: u32,
+) -> anyhow::Result<Vec<ControlPlane>> {
     if matches!(servers.store.store, StoreChoice::Embedded) && servers.servers != 1 {
         bail!("--servers: multiple servers require a shared store (--store etcd=URL)");
     }
@@ -161,11 +201,20 @@ async fn start_control_planes(directory: &Path, servers: &ServersOptions, nodes:
     let mut control_planes = Vec::new();
     for index in 0..servers.servers {
         let state = data_dir::prepare(Some(directory.join(format!("state-{index}"))))?;
-        let config = ControlPlaneConfig::ephemeral(state, servers.store.to_config(&prefix)?, piecework_controllers::Options::default());
+        let config = ControlPlaneConfig::ephemeral(
+            state,
+            servers.store.to_config(&prefix)?,
+            piecework_controllers::Options::default(),
+        );
         // Without nodes, only the API server is measured, so disable the controllers and their
         // watches.
         let (store_limit, memory_limit) = (servers.store.store_limit, servers.store.memory_limit);
-        let config = ControlPlaneConfig { controllers: config.controllers.filter(|_| nodes > 0), store_limit, memory_limit, ..config };
+        let config = ControlPlaneConfig {
+            controllers: config.controllers.filter(|_| nodes > 0),
+            store_limit,
+            memory_limit,
+            ..config
+        };
         control_planes.push(ControlPlane::start(config).await?);
     }
     Ok(control_planes)
@@ -173,8 +222,17 @@ async fn start_control_planes(directory: &Path, servers: &ServersOptions, nodes:
 
 async fn ensure_no_nodes(kubeconfig: &Path) -> anyhow::Result<()> {
     let nodes = Api::<Node>::all(load_client(kubeconfig).await?);
-    if !nodes.list_metadata(&ListParams::default().limit(1)).await.context("list the cluster's Nodes")?.items.is_empty() {
-        bail!("--kubeconfig: this cluster has Nodes and may be in use; benchmark a new cluster without Nodes");
+    if !nodes
+        .list_metadata(&ListParams::default().limit(1))
+        .await
+        .context("list the cluster's Nodes")?
+        .items
+        .is_empty()
+    {
+        bail!(
+            "--kubeconfig: this cluster has Nodes and may be in use; \
+             benchmark a new cluster without Nodes"
+        );
     }
     Ok(())
 }

@@ -10,7 +10,10 @@ use tempfile::TempDir;
 
 /// Returns the root of the checkout that this binary was built from.
 pub fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is in testing/bench")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("the package is in testing/bench")
 }
 
 /// Returns whether `scripts/kubernetes` has installed the upstream binaries.
@@ -25,13 +28,15 @@ pub fn has_kubernetes() -> bool {
 /// Fails if `scripts/busybox-image` fails.
 pub fn build_busybox_layout() -> anyhow::Result<TempDir> {
     let layout = tempfile::tempdir()?;
-    let output = Command::new(repository().join("scripts/busybox-image")).arg(layout.path()).output()?;
+    let output =
+        Command::new(repository().join("scripts/busybox-image")).arg(layout.path()).output()?;
     ensure!(output.status.success(), "failed to build the busybox image: {}", text(&output));
     Ok(layout)
 }
 
 /// Formats a command's exit status and output for an error message.
 pub fn text(output: &Output) -> String {
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     format!("{}\nstdout: {stdout}\nstderr: {stderr}", output.status)
 }

@@ -52,7 +52,9 @@ fn main() -> ExitCode {
             {
                 return process.report_error(&error);
             }
-            process.run(async { workloads::run(&workload, &options).await.map(|()| ExitCode::SUCCESS) })
+            process.run(async {
+                workloads::run(&workload, &options).await.map(|()| ExitCode::SUCCESS)
+            })
         }
     }
 }

@@ -43,13 +43,22 @@ impl Row {
 
     /// Returns the ratio of this row to `other` for each round.
     pub fn ratio_to(&self, other: &Row) -> Self {
-        let values = self.values.iter().zip(&other.values).map(|(numerator, denominator)| numerator / denominator).collect();
+        let values = self
+            .values
+            .iter()
+            .zip(&other.values)
+            .map(|(numerator, denominator)| numerator / denominator)
+            .collect();
         Row { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
     }
 
     /// Returns the ratios to the median of `other`, for rows whose rounds are not paired.
     pub fn ratio_to_median(&self, other: &Row) -> Self {
-        self.ratio_to(&Row::new(&other.name, &other.unit, vec![quantile(&mut other.values.clone(), 0.5); self.values.len()]))
+        self.ratio_to(&Row::new(
+            &other.name,
+            &other.unit,
+            vec![quantile(&mut other.values.clone(), 0.5); self.values.len()],
+        ))
     }
 
     /// Returns an empty row for the load average before each round.
@@ -73,7 +82,8 @@ impl Report {
     /// Adds the measurements of one round.
     pub fn add(&mut self, measurements: Vec<Measurement>) {
         for measurement in measurements {
-            Row::new(measurement.name, measurement.unit, vec![measurement.value]).add_to(&mut self.rows);
+            Row::new(measurement.name, measurement.unit, vec![measurement.value])
+                .add_to(&mut self.rows);
         }
     }
 
@@ -81,8 +91,17 @@ impl Report {
     pub fn print(&self) {
         println!("{:<92} {:>12} {:>10} {:>10} {:>3}", "measurement", "median", "min", "max", "n");
         for row in &self.rows {
-            let [median, min, max] = [0.5, 0.0, 1.0].map(|fraction| quantile(&mut row.values.clone(), fraction));
-            println!("{:<92} {:>12.2} {:>10.2} {:>10.2} {:>3}  {}", row.name, median, min, max, row.values.len(), row.unit);
+            let [median, min, max] =
+                [0.5, 0.0, 1.0].map(|fraction| quantile(&mut row.values.clone(), fraction));
+            println!(
+                "{:<92} {:>12.2} {:>10.2} {:>10.2} {:>3}  {}",
+                row.name,
+                median,
+                min,
+                max,
+                row.values.len(),
+                row.unit
+            );
         }
     }
 
@@ -98,12 +117,16 @@ impl Report {
             "cores": std::thread::available_parallelism().map_or(1, usize::from),
             "rows": self.rows,
         });
-        fs::write(path, serde_json::to_string_pretty(&document)?).with_context(|| format!("write {}", path.display()))
+        fs::write(path, serde_json::to_string_pretty(&document)?)
+            .with_context(|| format!("write {}", path.display()))
     }
 }
 
 /// Sorts `values` and returns the quantile at `fraction` (0 to 1), or 0 if there are none.
 pub fn quantile(values: &mut [f64], fraction: f64) -> f64 {
     values.sort_by(f64::total_cmp);
-    values.get((values.len().saturating_sub(1) as f64 * fraction) as usize).copied().unwrap_or_default()
+    values
+        .get((values.len().saturating_sub(1) as f64 * fraction) as usize)
+        .copied()
+        .unwrap_or_default()
 }

@@ -26,7 +26,11 @@ pub fn find_binary() -> anyhow::Result<PathBuf> {
         Some(path) => path.into(),
         None => env::current_exe()?.with_file_name("piecework"),
     };
-    ensure!(binary.exists(), "{} does not exist: build it or set PIECEWORK_PROGRAM", binary.display());
+    ensure!(
+        binary.exists(),
+        "{} does not exist: build it or set PIECEWORK_PROGRAM",
+        binary.display()
+    );
     Ok(binary)
 }
 
@@ -53,7 +57,8 @@ impl Server {
             .with_context(|| format!("failed to start {}", binary.display()))?;
         let mut server = Server { child, kubeconfig: data_dir.join("kubeconfig") };
         let mut line = String::new();
-        BufReader::new(server.child.stdout.take().expect("stdout is piped")).read_line(&mut line)?;
+        BufReader::new(server.child.stdout.take().expect("stdout is piped"))
+            .read_line(&mut line)?;
         ensure!(line.starts_with("ready: "), "the server did not start: {line:?}");
         Ok(server)
     }

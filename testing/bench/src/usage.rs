@@ -12,7 +12,8 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Returns the CPU time of this process, with microsecond resolution.
 pub fn own_cpu_time() -> Duration {
-    let micros = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |usage| (usage.user_time() + usage.system_time()).num_microseconds());
+    let micros = getrusage(UsageWho::RUSAGE_SELF)
+        .map_or(0, |usage| (usage.user_time() + usage.system_time()).num_microseconds());
     Duration::from_micros(micros.unsigned_abs())
 }
 
@@ -28,7 +29,9 @@ pub fn cpu_seconds(pid: u32) -> f64 {
 /// without code and other mapped files).
 pub fn memory_mib(pid: u32, field: &str) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.strip_suffix(" kB"));
+    let value = status
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.strip_suffix(" kB"));
     value.and_then(|kib| kib.trim().parse::<f64>().ok()).unwrap_or_default() / 1024.0
 }
 

@@ -33,12 +33,28 @@ const BENCH: &str = env!("CARGO_BIN_EXE_piecework-bench");
 async fn container_workload_reports_a_rate_and_cleans_up() {
     let data_dir = tempfile::tempdir().unwrap();
     let layout = fixture::build_busybox_layout().unwrap();
-    ImageStore::open(&data_dir.path().join("images")).unwrap().import(layout.path(), None).await.unwrap();
+    ImageStore::open(&data_dir.path().join("images"))
+        .unwrap()
+        .import(layout.path(), None)
+        .await
+        .unwrap();
     for image in ["busybox", "piecework.dev/host"] {
         let mut command = Command::new(BENCH);
-        command.args(["containers", "--containers=12", "--single-jobs=2", "--image", image, "--data-dir"]);
+        command.args([
+            "containers",
+            "--containers=12",
+            "--single-jobs=2",
+            "--image",
+            image,
+            "--data-dir",
+        ]);
         let output = command.arg(data_dir.path()).output().unwrap();
-        assert!(output.status.success() && text(&output).contains("12 containers of one Job, 8 at a time: rate"), "{}", text(&output));
+        assert!(
+            output.status.success()
+                && text(&output).contains("12 containers of one Job, 8 at a time: rate"),
+            "{}",
+            text(&output)
+        );
         assert_no_leftovers(data_dir.path());
     }
 }
@@ -61,8 +77,14 @@ fn assert_no_leftovers(data_dir: &Path) {
 fn interrupted_workload_cleans_up() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new(BENCH);
-    command.args(["job", "--completions=1000000", "--parallelism=8", "--work-dir"]).arg(directory.path());
-    let mut child = command.env("RUST_LOG", "piecework_controllers::job::applier=trace").stderr(Stdio::piped()).spawn().unwrap();
+    command
+        .args(["job", "--completions=1000000", "--parallelism=8", "--work-dir"])
+        .arg(directory.path());
+    let mut child = command
+        .env("RUST_LOG", "piecework_controllers::job::applier=trace")
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
     assert!(log.any(|line| line.contains("CreatePods")));
     nix::sys::signal::kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM).unwrap();
@@ -78,7 +100,14 @@ fn runs_against_upstream_and_rejects_a_cluster_with_nodes() {
     let bench = || Command::new(BENCH).args(arguments).arg(upstream.kubeconfig()).output().unwrap();
     let first = bench();
     assert!(first.status.success(), "{}", text(&first));
-    assert_eq!(upstream.kubectl(&["get", "job", "one", "--output=jsonpath={.status.completedIndexes}"]), "0-19");
+    assert_eq!(
+        upstream.kubectl(&["get", "job", "one", "--output=jsonpath={.status.completedIndexes}"]),
+        "0-19"
+    );
     let second = bench();
-    assert!(!second.status.success() && text(&second).contains("this cluster has Nodes"), "{}", text(&second));
+    assert!(
+        !second.status.success() && text(&second).contains("this cluster has Nodes"),
+        "{}",
+        text(&second)
+    );
 }

@@ -47,9 +47,12 @@ pub fn read_evidence(directory: &Path) -> Result<BTreeMap<String, Evidence>> {
         let path = entry?.path();
         let uid = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         match path.extension().and_then(|extension| extension.to_str()) {
-            Some("starts") => by_uid.entry(uid).or_default().starts = fs::read_to_string(&path)?.lines().count(),
+            Some("starts") => {
+                by_uid.entry(uid).or_default().starts = fs::read_to_string(&path)?.lines().count()
+            }
             Some("ends") => {
-                by_uid.entry(uid).or_default().exit_codes = fs::read_to_string(&path)?.lines().map(str::parse).collect::<Result<_, _>>()?
+                by_uid.entry(uid).or_default().exit_codes =
+                    fs::read_to_string(&path)?.lines().map(str::parse).collect::<Result<_, _>>()?
             }
             _ => {}
         }
@@ -63,13 +66,19 @@ pub fn is_finished(job: &Job) -> bool {
 
 /// Returns whether the Job is suspended and has no active or terminating Pods.
 pub fn is_fully_suspended(job: &Job) -> bool {
-    let running = job.status.as_ref().map(|status| status.active.unwrap_or(0) + status.terminating.unwrap_or(0));
+    let running = job
+        .status
+        .as_ref()
+        .map(|status| status.active.unwrap_or(0) + status.terminating.unwrap_or(0));
     has_condition(job, "Suspended") && running == Some(0)
 }
 
 fn has_condition(job: &Job, condition_type: &str) -> bool {
-    let conditions = job.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    conditions.iter().any(|condition| condition.type_ == condition_type && condition.status == "True")
+    let conditions =
+        job.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    conditions
+        .iter()
+        .any(|condition| condition.type_ == condition_type && condition.status == "True")
 }
 
 /// Checks the Job's outcome. `lost` counts the Pods whose shim was killed; each may add one
@@ -88,9 +97,13 @@ pub fn check_outcome(job: &Job, shape: Shape, lost: i32) -> Result<()> {
         Shape::Endless => anyhow::bail!("an endless Job finished"),
     };
     let status = job.status.clone().unwrap_or_default();
-    let is_expected =
-        has_condition(job, condition) && successes.contains(&status.succeeded.unwrap_or(0)) && failures.contains(&status.failed.unwrap_or(0));
-    ensure!(is_expected, "expected {condition} with {successes:?} successes and {failures:?} failures");
+    let is_expected = has_condition(job, condition)
+        && successes.contains(&status.succeeded.unwrap_or(0))
+        && failures.contains(&status.failed.unwrap_or(0));
+    ensure!(
+        is_expected,
+        "expected {condition} with {successes:?} successes and {failures:?} failures"
+    );
     Ok(())
 }
 
@@ -99,10 +112,19 @@ pub fn check_outcome(job: &Job, shape: Shape, lost: i32) -> Result<()> {
 /// # Errors
 ///
 /// Fails unless every Pod still exists, has finished and was counted exactly once.
-pub fn check_pod_counts(job: &Job, pods: &[Pod], evidence: &BTreeMap<String, Evidence>) -> Result<()> {
+pub fn check_pod_counts(
+    job: &Job,
+    pods: &[Pod],
+    evidence: &BTreeMap<String, Evidence>,
+) -> Result<()> {
     let status = job.status.clone().unwrap_or_default();
-    let in_phase =
-        |phase: &str| pods.iter().filter(|pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some(phase)).count();
+    let in_phase = |phase: &str| {
+        pods.iter()
+            .filter(|pod| {
+                pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some(phase)
+            })
+            .count()
+    };
     let (succeeded, failed) = (in_phase("Succeeded"), in_phase("Failed"));
     ensure!(succeeded + failed == pods.len(), "the Job finished before all of its Pods");
     let counted = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
@@ -110,9 +132,19 @@ pub fn check_pod_counts(job: &Job, pods: &[Pod], evidence: &BTreeMap<String, Evi
         counted == (succeeded as i32, failed as i32),
         "the Job counted {counted:?} succeeded and failed Pods, but ({succeeded}, {failed}) exist"
     );
-    let tracked = pods.iter().filter(|pod| pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)).count();
+    let tracked = pods
+        .iter()
+        .filter(|pod| {
+            pod.metadata
+                .finalizers
+                .iter()
+                .flatten()
+                .any(|finalizer| finalizer == TRACKING_FINALIZER)
+        })
+        .count();
     ensure!(tracked == 0, "{tracked} Pods of the finished Job still have the tracking finalizer");
-    let existing: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
+    let existing: BTreeSet<&str> =
+        pods.iter().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
     for uid in evidence.keys().filter(|uid| !existing.contains(uid.as_str())) {
         // The script's `first` function creates entries that do not belong to a Pod.
         ensure!(evidence[uid].starts == 0, "Pod {uid} ran but no longer exists");
@@ -125,19 +157,40 @@ pub fn check_pod_counts(job: &Job, pods: &[Pod], evidence: &BTreeMap<String, Evi
 /// # Errors
 ///
 /// Fails if the container's status or log contradicts the evidence.
-pub fn check_container(pod: &Pod, shape: Shape, evidence: &Evidence, killed: bool, log: &str) -> Result<()> {
+pub fn check_container(
+    pod: &Pod,
+    shape: Shape,
+    evidence: &Evidence,
+    killed: bool,
+    log: &str,
+) -> Result<()> {
     let status = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref()?.first());
     let Some(status) = status else { anyhow::bail!("the finished Pod has no container status") };
     let restarts = status.restart_count as usize;
-    let terminated = |state: &Option<k8s_openapi::api::core::v1::ContainerState>| state.as_ref().and_then(|state| state.terminated.clone());
-    let Some(termination) = terminated(&status.state) else { anyhow::bail!("the Pod finished but its container has not terminated") };
+    let terminated = |state: &Option<k8s_openapi::api::core::v1::ContainerState>| {
+        state.as_ref().and_then(|state| state.terminated.clone())
+    };
+    let Some(termination) = terminated(&status.state) else {
+        anyhow::bail!("the Pod finished but its container has not terminated")
+    };
     ensure!(evidence.starts <= restarts + 1, "{} starts and {restarts} restarts", evidence.starts);
-    ensure!(shape == Shape::Restarted || restarts == 0, "{restarts} restarts despite restartPolicy Never");
-    let is_lost = |termination: &ContainerStateTerminated| termination.reason.as_deref() == Some(LOST_REASON);
-    ensure!(killed || !is_lost(&termination), "the exit status was lost although the shim was not killed");
+    ensure!(
+        shape == Shape::Restarted || restarts == 0,
+        "{restarts} restarts despite restartPolicy Never"
+    );
+    let is_lost =
+        |termination: &ContainerStateTerminated| termination.reason.as_deref() == Some(LOST_REASON);
+    ensure!(
+        killed || !is_lost(&termination),
+        "the exit status was lost although the shim was not killed"
+    );
     if !killed {
-        let codes: &[i32] = if shape == Shape::Restarted { &[1, 0] } else { &[termination.exit_code] };
-        ensure!(evidence.exit_codes == codes && evidence.starts == codes.len(), "expected exit codes {codes:?}, got {evidence:?}");
+        let codes: &[i32] =
+            if shape == Shape::Restarted { &[1, 0] } else { &[termination.exit_code] };
+        ensure!(
+            evidence.exit_codes == codes && evidence.starts == codes.len(),
+            "expected exit codes {codes:?}, got {evidence:?}"
+        );
     }
     if !is_lost(&termination) {
         ensure!(
@@ -147,8 +200,11 @@ pub fn check_container(pod: &Pod, shape: Shape, evidence: &Evidence, killed: boo
             termination.exit_code
         );
         let variables = pod.spec.as_ref().and_then(|spec| spec.containers.first()?.env.as_ref());
-        let lines =
-            variables.into_iter().flatten().find(|variable| variable.name == "LINES").and_then(|variable| variable.value.as_deref());
+        let lines = variables
+            .into_iter()
+            .flatten()
+            .find(|variable| variable.name == "LINES")
+            .and_then(|variable| variable.value.as_deref());
         let expected = workload::expected_log(lines.unwrap_or_default().parse()?);
         ensure!(
             log == expected,
@@ -169,11 +225,17 @@ pub fn check_container(pod: &Pod, shape: Shape, evidence: &Evidence, killed: boo
 pub fn check_started_at_most_once(evidence_directory: &Path) -> Result<()> {
     for entry in fs::read_dir(evidence_directory)? {
         let path = entry?.path();
-        if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&format!("{:?}-", Shape::Restarted))) {
+        if path.file_name().is_some_and(|name| {
+            name.to_string_lossy().starts_with(&format!("{:?}-", Shape::Restarted))
+        }) {
             continue;
         }
         for (uid, evidence) in read_evidence(&path)? {
-            ensure!(evidence.starts <= 1 && evidence.exit_codes.len() <= 1, "Pod {uid} of {}: {evidence:?}", path.display());
+            ensure!(
+                evidence.starts <= 1 && evidence.exit_codes.len() <= 1,
+                "Pod {uid} of {}: {evidence:?}",
+                path.display()
+            );
         }
     }
     Ok(())

@@ -21,7 +21,12 @@ const SOURCE: &str = include_str!("faults.c");
 pub fn build_library(directory: &Path) -> Result<PathBuf> {
     let (source, library) = (directory.join("faults.c"), directory.join("faults.so"));
     fs::write(&source, SOURCE)?;
-    let output = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).output().context("run cc")?;
+    let output = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .arg(&library)
+        .arg(&source)
+        .output()
+        .context("run cc")?;
     ensure!(output.status.success(), "cc: {}", String::from_utf8_lossy(&output.stderr));
     Ok(library)
 }
@@ -33,7 +38,8 @@ mod tests {
 
     #[test]
     fn kills_process_at_selected_sync() {
-        let directory = std::env::temp_dir().join(format!("piecework-faults-{}", std::process::id()));
+        let directory =
+            std::env::temp_dir().join(format!("piecework-faults-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         let library = build_library(&directory).unwrap();
         // `dd` syncs its file once. Run it directly, or the library would target the parent shell.
@@ -48,7 +54,12 @@ mod tests {
                 .status;
             status.success()
         };
-        let outcome = [survives("before 1 *", "a"), survives("after 1 */b", "b"), survives("before 2 *", "c"), survives("before 1 */b", "d")];
+        let outcome = [
+            survives("before 1 *", "a"),
+            survives("after 1 */b", "b"),
+            survives("before 2 *", "c"),
+            survives("before 1 */b", "d"),
+        ];
         fs::remove_dir_all(&directory).unwrap();
         assert_eq!(outcome, [false, false, true, true]);
     }

@@ -42,7 +42,10 @@ fn claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
     entries(Directories::new(data.join("runtime")).sandboxes()).flat_map(move |sandbox| {
         entries(sandbox.path().join(CONTAINERS)).filter_map(move |container| {
             // The container may already be gone, or not claimed yet.
-            let Ok(Some(Claim::Shim(shim))) = records::read(&container.path().join(records::SHIM)) else { return None };
+            let Ok(Some(Claim::Shim(shim))) = records::read(&container.path().join(records::SHIM))
+            else {
+                return None;
+            };
             Some((sandbox.file_name().to_string_lossy().into_owned(), shim))
         })
     })
@@ -54,12 +57,19 @@ fn claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
 ///
 /// Fails if `parent` has exited or the signal cannot be sent.
 pub fn kill_spawner(parent: u32) -> Result<bool> {
-    let children = |task: &fs::DirEntry| fs::read_to_string(task.path().join("children")).unwrap_or_default();
-    let tasks: String = fs::read_dir(format!("/proc/{parent}/task"))?.flatten().map(|task| children(&task)).collect();
+    let children =
+        |task: &fs::DirEntry| fs::read_to_string(task.path().join("children")).unwrap_or_default();
+    let tasks: String = fs::read_dir(format!("/proc/{parent}/task"))?
+        .flatten()
+        .map(|task| children(&task))
+        .collect();
     for child in tasks.split_whitespace() {
         let arguments = fs::read(format!("/proc/{child}/cmdline")).unwrap_or_default();
         if arguments.split(|byte| *byte == 0).any(|argument| argument == b"spawner") {
-            nix::sys::signal::kill(nix::unistd::Pid::from_raw(child.parse()?), nix::sys::signal::Signal::SIGKILL)?;
+            nix::sys::signal::kill(
+                nix::unistd::Pid::from_raw(child.parse()?),
+                nix::sys::signal::Signal::SIGKILL,
+            )?;
             return Ok(true);
         }
     }

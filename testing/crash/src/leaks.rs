@@ -6,7 +6,8 @@ use anyhow::{Result, ensure};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
 
 /// Directories with per-Pod entries, relative to the data directory.
-const PER_POD_DIRECTORIES: &[&str] = &["runtime/live", "runtime/intents", "runtime/roots", "node/logs", "node/pods", "node/memory"];
+const PER_POD_DIRECTORIES: &[&str] =
+    &["runtime/live", "runtime/intents", "runtime/roots", "node/logs", "node/pods", "node/memory"];
 
 /// Checks that a stopped server left nothing behind.
 ///
@@ -17,8 +18,17 @@ pub fn check(data: &Path) -> Result<()> {
     let directories = Directories::new(fs::canonicalize(data.join("runtime"))?);
     let mut leaks = leftovers::list(&directories);
     // Without `nft`, the server cannot have created a table.
-    let tables = Command::new("nft").args(["list", "tables"]).output().map(|output| output.stdout).unwrap_or_default();
-    leaks.extend(String::from_utf8_lossy(&tables).lines().filter(|line| line.contains(&directories.nft_table())).map(str::to_owned));
+    let tables = Command::new("nft")
+        .args(["list", "tables"])
+        .output()
+        .map(|output| output.stdout)
+        .unwrap_or_default();
+    leaks.extend(
+        String::from_utf8_lossy(&tables)
+            .lines()
+            .filter(|line| line.contains(&directories.nft_table()))
+            .map(str::to_owned),
+    );
     for name in PER_POD_DIRECTORIES {
         let entries = fs::read_dir(data.join(name)).into_iter().flatten().flatten();
         leaks.extend(entries.map(|entry| entry.path().display().to_string()));

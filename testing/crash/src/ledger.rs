@@ -48,23 +48,38 @@ impl Ledger {
     ///
     /// Fails if the state contradicts an acknowledged write or contains an unknown Job.
     pub fn verify(&mut self, jobs: &[Job], counter: Option<&ConfigMap>) -> Result<()> {
-        let number = counter.and_then(|map| map.data.as_ref()?.get(COUNTER_KEY)?.parse().ok()).unwrap_or(0);
+        let number =
+            counter.and_then(|map| map.data.as_ref()?.get(COUNTER_KEY)?.parse().ok()).unwrap_or(0);
         if !(self.acknowledged..=self.sent).contains(&number) {
-            bail!("the counter is {number}, but {} was acknowledged and {} sent", self.acknowledged, self.sent);
+            bail!(
+                "the counter is {number}, but {} was acknowledged and {} sent",
+                self.acknowledged,
+                self.sent
+            );
         }
-        let mut existing: BTreeMap<&str, &Job> = jobs.iter().filter_map(|job| Some((job.metadata.name.as_deref()?, job))).collect();
+        let mut existing: BTreeMap<&str, &Job> =
+            jobs.iter().filter_map(|job| Some((job.metadata.name.as_deref()?, job))).collect();
         let mut forgotten = Vec::new();
         for (name, entry) in &mut self.jobs {
             let Some(job) = existing.remove(name.as_str()) else {
-                ensure!(entry.uid.is_none() || entry.deletion != Deletion::None, "acknowledged Job {name} is missing: {entry:?}");
+                ensure!(
+                    entry.uid.is_none() || entry.deletion != Deletion::None,
+                    "acknowledged Job {name} is missing: {entry:?}"
+                );
                 forgotten.push(name.clone());
                 continue;
             };
             let uid = job.metadata.uid.clone();
-            ensure!(entry.uid.is_none() || entry.uid == uid, "Job {name} has UID {uid:?}, expected {entry:?}");
+            ensure!(
+                entry.uid.is_none() || entry.uid == uid,
+                "Job {name} has UID {uid:?}, expected {entry:?}"
+            );
             entry.uid = uid;
             let terminating = job.metadata.deletion_timestamp.is_some();
-            ensure!(terminating || entry.deletion != Deletion::Acknowledged, "Job {name} still exists after its deletion was acknowledged");
+            ensure!(
+                terminating || entry.deletion != Deletion::Acknowledged,
+                "Job {name} still exists after its deletion was acknowledged"
+            );
             if terminating && entry.deletion == Deletion::Requested {
                 // Only the response was lost. The deletion is not retried, so without this the
                 // client would wait forever for the deleted Job.
@@ -86,7 +101,7 @@ mod tests {
 
     #[test]
     fn detects_contradictions() {
-        use Deletion::{Acknowledged, Requested, None as Never};
+        use Deletion::{Acknowledged, None as Never, Requested};
         /// The UID, and whether the Job is terminating.
         type ExistingJob = Option<(&'static str, bool)>;
         // (acknowledged UID, deletion, existing Job, is consistent)
@@ -105,7 +120,10 @@ mod tests {
         for row in rows {
             let (uid, deletion, existing, is_consistent) = row;
             let mut ledger = Ledger::default();
-            ledger.jobs.insert("j".into(), Entry { shape: Shape::Plain, uid: uid.map(Into::into), deletion: *deletion });
+            ledger.jobs.insert(
+                "j".into(),
+                Entry { shape: Shape::Plain, uid: uid.map(Into::into), deletion: *deletion },
+            );
             let jobs: Vec<Job> = existing
                 .iter()
                 .map(|(uid, terminating)| {
@@ -124,7 +142,8 @@ mod tests {
     fn counter_must_be_between_acknowledged_and_sent() {
         for (number, is_consistent) in [(2, false), (3, true), (4, true), (5, false)] {
             let mut ledger = Ledger { sent: 4, acknowledged: 3, ..Ledger::default() };
-            let map = serde_json::from_value(json!({"data": {COUNTER_KEY: number.to_string()}})).unwrap();
+            let map =
+                serde_json::from_value(json!({"data": {COUNTER_KEY: number.to_string()}})).unwrap();
             assert_eq!(ledger.verify(&[], Some(&map)).is_ok(), is_consistent, "{number}");
         }
     }

@@ -30,7 +30,7 @@ mod workload;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-pub use points::{SyncTarget, CrashPoint};
+pub use points::{CrashPoint, SyncTarget};
 pub use rounds::run;
 pub use user::WorkloadStats;
 
@@ -79,13 +79,29 @@ pub struct Summary {
 
 impl std::fmt::Display for Summary {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Summary { rounds, work, servers_killed, agents_killed, spawners_killed, shims_killed, crashes_by_point } = self;
-        let (named, min_per_point) = (crashes_by_point.values().sum::<usize>(), crashes_by_point.values().min().unwrap_or(&0));
+        let Summary {
+            rounds,
+            work,
+            servers_killed,
+            agents_killed,
+            spawners_killed,
+            shims_killed,
+            crashes_by_point,
+        } = self;
+        let (named, min_per_point) = (
+            crashes_by_point.values().sum::<usize>(),
+            crashes_by_point.values().min().unwrap_or(&0),
+        );
         write!(
             formatter,
-            "{rounds} rounds: {servers_killed} servers ({named} at {} named points, at least {min_per_point} at each), ",
+            "{rounds} rounds: {servers_killed} servers ({named} at {} named points, at least \
+             {min_per_point} at each), ",
             crashes_by_point.len()
         )?;
-        write!(formatter, "{agents_killed} agents, {spawners_killed} spawners, {shims_killed} shims killed; {work}")
+        write!(
+            formatter,
+            "{agents_killed} agents, {spawners_killed} spawners, {shims_killed} shims killed; \
+             {work}"
+        )
     }
 }

@@ -26,15 +26,27 @@ pub const DETACHED_LABEL: &str = "crash.piecework.dev/taken-from";
 ///
 /// Fails if a request fails.
 pub async fn detach_pod(pods: &Api<Pod>, job: &str, random: &mut StdRng) -> Result<bool> {
-    let running = ListParams::default().labels(&format!("{CONTROLLER_UID}={job}")).fields("status.phase=Running");
-    let Some(pod) = pods.list(&running).await?.into_iter().find(is_not_terminating) else { return Ok(false) };
-    let mut metadata = json!({"resourceVersion": pod.metadata.resource_version, "labels": {DETACHED_LABEL: job}});
+    let running = ListParams::default()
+        .labels(&format!("{CONTROLLER_UID}={job}"))
+        .fields("status.phase=Running");
+    let Some(pod) = pods.list(&running).await?.into_iter().find(is_not_terminating) else {
+        return Ok(false);
+    };
+    let mut metadata =
+        json!({"resourceVersion": pod.metadata.resource_version, "labels": {DETACHED_LABEL: job}});
     if random.random_bool(0.5) {
         metadata["ownerReferences"] = json!(null);
     } else {
         metadata["labels"][CONTROLLER_UID] = json!("nobody");
     }
-    match pods.patch(&pod.name_any(), &PatchParams::default(), &Patch::Merge(json!({"metadata": metadata}))).await {
+    match pods
+        .patch(
+            &pod.name_any(),
+            &PatchParams::default(),
+            &Patch::Merge(json!({"metadata": metadata})),
+        )
+        .await
+    {
         // The Pod has just changed or been deleted.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
         patched => Ok(patched.map(|_| true)?),
@@ -50,20 +62,39 @@ pub async fn detach_pod(pods: &Api<Pod>, job: &str, random: &mut StdRng) -> Resu
 pub async fn settle(pods: &Api<Pod>, job: &str) -> Result<()> {
     let detached = ListParams::default().labels(&format!("{DETACHED_LABEL}={job}"));
     let is_selected = |pod: &Pod| pod.labels().get(CONTROLLER_UID).is_some_and(|uid| uid == job);
-    let is_owned = |pod: &Pod| pod.owner_references().iter().any(|owner| owner.uid == job && owner.controller == Some(true));
+    let is_owned = |pod: &Pod| {
+        pod.owner_references()
+            .iter()
+            .any(|owner| owner.uid == job && owner.controller == Some(true))
+    };
     let settled = loop {
         let list = pods.list(&detached).await?;
-        let Some(pod) = list.iter().find(|pod| is_not_terminating(pod) && is_owned(pod) != is_selected(pod)) else { break list };
+        let Some(pod) =
+            list.iter().find(|pod| is_not_terminating(pod) && is_owned(pod) != is_selected(pod))
+        else {
+            break list;
+        };
         let revision = list.metadata.resource_version.clone().unwrap_or_default();
-        wait_for_event(pods, &detached, &revision).await.with_context(|| format!("neither adopted nor released: {}", json!(pod.metadata)))?;
+        wait_for_event(pods, &detached, &revision)
+            .await
+            .with_context(|| format!("neither adopted nor released: {}", json!(pod.metadata)))?;
     };
     for pod in settled.iter().filter(|pod| is_not_terminating(pod)) {
         let is_tracked = pod.finalizers().iter().any(|finalizer| finalizer == TRACKING_FINALIZER);
-        let is_running = pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
+        let is_running =
+            pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
         if is_owned(pod) {
-            ensure!(is_tracked || !is_running, "adopted Pod lacks the tracking finalizer: {}", json!(pod.metadata));
+            ensure!(
+                is_tracked || !is_running,
+                "adopted Pod lacks the tracking finalizer: {}",
+                json!(pod.metadata)
+            );
         } else {
-            ensure!(!is_tracked, "released Pod still has the tracking finalizer: {}", json!(pod.metadata));
+            ensure!(
+                !is_tracked,
+                "released Pod still has the tracking finalizer: {}",
+                json!(pod.metadata)
+            );
             pods.delete(&pod.name_any(), &DeleteParams::default()).await?;
         }
     }

@@ -55,7 +55,13 @@ const ALL: [CrashPoint; 19] = [
 
 /// Returns the points that a server can reach. Without an agent it writes no intent records.
 pub fn reachable(has_agent: bool) -> Vec<CrashPoint> {
-    let needs_agent = |point: &CrashPoint| matches!(point, CrashPoint::BeforeSync(SyncTarget::Intents) | CrashPoint::AfterSync(SyncTarget::Intents));
+    let needs_agent = |point: &CrashPoint| {
+        matches!(
+            point,
+            CrashPoint::BeforeSync(SyncTarget::Intents)
+                | CrashPoint::AfterSync(SyncTarget::Intents)
+        )
+    };
     ALL.into_iter().filter(|point| has_agent || !needs_agent(point)).collect()
 }
 
@@ -74,7 +80,8 @@ impl CrashTrigger {
                 SyncTarget::Database => 3,
                 SyncTarget::Intents => 10,
             },
-            CrashPoint::AfterStage("DeletePods" | "AdoptPods" | "ReleasePods") | CrashPoint::AfterCronJobStage(_) => 1,
+            CrashPoint::AfterStage("DeletePods" | "AdoptPods" | "ReleasePods")
+            | CrashPoint::AfterCronJobStage(_) => 1,
             CrashPoint::AfterStage(_) => 10,
         };
         CrashTrigger(point, random.random_range(1..=max_occurrence))
@@ -96,14 +103,22 @@ impl CrashTrigger {
             SyncTarget::Database => "*/store.db",
             SyncTarget::Intents => "*/runtime/intents*",
         };
-        [("LD_PRELOAD", library.into()), ("PIECEWORK_DIES", format!("{side} {number} {paths}").into())]
+        [
+            ("LD_PRELOAD", library.into()),
+            ("PIECEWORK_DIES", format!("{side} {number} {paths}").into()),
+        ]
     }
 }
 
 /// `controller` is the name of the controller's module.
 fn after_stage(controller: &str, stage: &str, number: u32) -> [(&'static str, OsString); 2] {
-    let filter = format!("warn,piecework=info,kube_client=off,piecework_controllers::{controller}::applier=trace");
-    [("RUST_LOG", filter.into()), ("PIECEWORK_DIES_AFTER_STAGE", format!("{number} {stage}").into())]
+    let filter = format!(
+        "warn,piecework=info,kube_client=off,piecework_controllers::{controller}::applier=trace"
+    );
+    [
+        ("RUST_LOG", filter.into()),
+        ("PIECEWORK_DIES_AFTER_STAGE", format!("{number} {stage}").into()),
+    ]
 }
 
 impl fmt::Display for CrashTrigger {

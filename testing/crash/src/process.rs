@@ -36,19 +36,33 @@ impl Launcher {
     ///
     /// Fails if no port is free or the import fails.
     pub fn new(options: &Options, agent: AgentMode) -> Result<Self> {
-        let free = |port| TcpListener::bind(("127.0.0.1", port)).and_then(|listener| listener.local_addr()).ok();
+        let free = |port| {
+            TcpListener::bind(("127.0.0.1", port)).and_then(|listener| listener.local_addr()).ok()
+        };
         let address = match agent {
             AgentMode::InServer => None,
-            AgentMode::Separate => Some(FIXED_PORTS.into_iter().find_map(free).context("no port is free")?.to_string()),
+            AgentMode::Separate => {
+                Some(FIXED_PORTS.into_iter().find_map(free).context("no port is free")?.to_string())
+            }
         };
         let launcher = Launcher { options: options.clone(), address };
-        launcher.output(&["image".into(), "import".into(), "--data-dir".into(), launcher.node_data().into(), (&options.image).into()])?;
+        launcher.output(&[
+            "image".into(),
+            "import".into(),
+            "--data-dir".into(),
+            launcher.node_data().into(),
+            (&options.image).into(),
+        ])?;
         Ok(launcher)
     }
 
     /// The data directory in which containers run.
     pub fn node_data(&self) -> PathBuf {
-        if self.address.is_some() { self.options.directory.join("agent") } else { self.options.data() }
+        if self.address.is_some() {
+            self.options.directory.join("agent")
+        } else {
+            self.options.data()
+        }
     }
 
     /// Starts a server without waiting for it to be ready.
@@ -56,9 +70,19 @@ impl Launcher {
     /// # Errors
     ///
     /// Fails if the process cannot be spawned.
-    pub fn spawn_server(&self, environment: impl IntoIterator<Item = (&'static str, OsString)>) -> Result<Process> {
+    pub fn spawn_server(
+        &self,
+        environment: impl IntoIterator<Item = (&'static str, OsString)>,
+    ) -> Result<Process> {
         let mut command = Command::new(&self.options.program);
-        command.args(["server", "--listen", self.address.as_deref().unwrap_or("127.0.0.1:0"), "--data-dir"]).arg(self.options.data());
+        command
+            .args([
+                "server",
+                "--listen",
+                self.address.as_deref().unwrap_or("127.0.0.1:0"),
+                "--data-dir",
+            ])
+            .arg(self.options.data());
         command.args(self.address.as_ref().map(|_| "--no-agent")).envs(environment);
         self.spawn("server", command)
     }
@@ -73,10 +97,26 @@ impl Launcher {
         let Some(address) = &self.address else { return Ok(None) };
         let token = self.options.directory.join("token");
         if !token.exists() {
-            fs::write(&token, self.output(&["token".into(), "create".into(), "--data-dir".into(), self.options.data().into()])?)?;
+            fs::write(
+                &token,
+                self.output(&[
+                    "token".into(),
+                    "create".into(),
+                    "--data-dir".into(),
+                    self.options.data().into(),
+                ])?,
+            )?;
         }
         let mut command = Command::new(&self.options.program);
-        command.args(["agent", "--node-name=apart", "--port=0", &format!("--server=https://{address}"), "--token-file"]).arg(token);
+        command
+            .args([
+                "agent",
+                "--node-name=apart",
+                "--port=0",
+                &format!("--server=https://{address}"),
+                "--token-file",
+            ])
+            .arg(token);
         command.arg("--data-dir").arg(self.node_data());
         self.spawn("agent", command).map(Some)
     }
@@ -89,22 +129,37 @@ impl Launcher {
     pub async fn client(&self) -> Result<kube::Client> {
         let path = self.options.data().join("kubeconfig");
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        let config = kube::Config::from_custom_kubeconfig(kube::config::Kubeconfig::from_yaml(&text)?, &Default::default()).await?;
+        let config = kube::Config::from_custom_kubeconfig(
+            kube::config::Kubeconfig::from_yaml(&text)?,
+            &Default::default(),
+        )
+        .await?;
         Ok(kube::Client::try_from(config)?)
     }
 
     fn spawn(&self, name: &'static str, mut command: Command) -> Result<Process> {
-        let log = OpenOptions::new().create(true).append(true).open(self.options.directory.join(format!("{name}.log")))?;
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.options.directory.join(format!("{name}.log")))?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
-        let mut child = command.spawn().with_context(|| format!("start {}", self.options.program.display()))?;
+        let mut child =
+            command.spawn().with_context(|| format!("start {}", self.options.program.display()))?;
         let output = BufReader::new(child.stdout.take().context("stdout is not piped")?);
         Ok(Process { name, child, output })
     }
 
     fn output(&self, arguments: &[OsString]) -> Result<Vec<u8>> {
         let program = &self.options.program;
-        let output = BlockingCommand::new(program).args(arguments).output().with_context(|| format!("run {}", program.display()))?;
-        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        let output = BlockingCommand::new(program)
+            .args(arguments)
+            .output()
+            .with_context(|| format!("run {}", program.display()))?;
+        ensure!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(output.stdout)
     }
 }
@@ -164,7 +219,10 @@ impl Process {
     ///
     /// Fails unless the process exits successfully.
     pub async fn stop(mut self) -> Result<()> {
-        nix::sys::signal::kill(nix::unistd::Pid::from_raw(self.pid()?.cast_signed()), nix::sys::signal::Signal::SIGTERM)?;
+        nix::sys::signal::kill(
+            nix::unistd::Pid::from_raw(self.pid()?.cast_signed()),
+            nix::sys::signal::Signal::SIGTERM,
+        )?;
         let status = self.child.wait().await?;
         ensure!(status.success(), "the {} exited with {status} after SIGTERM", self.name);
         Ok(())

@@ -40,9 +40,13 @@ const METRICS: [Metric; 4] = [
 ///
 /// Fails if the server has exited or its store directory is unreadable.
 pub fn take_sample(pid: u32, data: &Path, since_start: Duration) -> Result<Sample> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the server has exited")?;
+    let status =
+        fs::read_to_string(format!("/proc/{pid}/status")).context("the server has exited")?;
     let field = |name: &str| -> Result<f64> {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("no {name} in /proc/{pid}/status"))?;
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .with_context(|| format!("no {name} in /proc/{pid}/status"))?;
         Ok(line.trim().trim_end_matches(" kB").parse()?)
     };
     let mut store = 0;
@@ -63,7 +67,11 @@ pub fn take_sample(pid: u32, data: &Path, since_start: Duration) -> Result<Sampl
 pub fn detect_growth(samples: &[Sample]) -> Vec<String> {
     let end = samples.last().map_or(0.0, |sample| sample.seconds);
     let median = |from: f64, to: f64, read: fn(&Sample) -> f64| {
-        let mut values: Vec<f64> = samples.iter().filter(|sample| (from * end..=to * end).contains(&sample.seconds)).map(read).collect();
+        let mut values: Vec<f64> = samples
+            .iter()
+            .filter(|sample| (from * end..=to * end).contains(&sample.seconds))
+            .map(read)
+            .collect();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied().unwrap_or(0.0)
     };
@@ -84,15 +92,29 @@ mod tests {
     fn run(memory: impl Fn(f64) -> f64, store: impl Fn(f64) -> f64) -> Vec<String> {
         let sample = |minute| {
             let minute = f64::from(minute);
-            Sample { seconds: minute * 60.0, memory: memory(minute), descriptors: 100.0, threads: 20.0, store: store(minute) }
+            Sample {
+                seconds: minute * 60.0,
+                memory: memory(minute),
+                descriptors: 100.0,
+                threads: 20.0,
+                store: store(minute),
+            }
         };
         detect_growth(&(0..=40).map(sample).collect::<Vec<_>>())
     }
 
     #[test]
     fn detects_growth_but_not_plateaus() {
-        assert!(run(|minute| 100.0 + minute.min(20.0), |minute| 10.0 * minute.min(12.0)).is_empty());
-        assert_eq!(run(|minute| 100.0 + 5.0 * minute, |_| 7.0), ["225 MiB of memory in the third quarter, 275 in the last"]);
-        assert_eq!(run(|_| 50.0, |minute| 4.0 * minute), ["100 MiB of store in the third quarter, 140 in the last"]);
+        assert!(
+            run(|minute| 100.0 + minute.min(20.0), |minute| 10.0 * minute.min(12.0)).is_empty()
+        );
+        assert_eq!(
+            run(|minute| 100.0 + 5.0 * minute, |_| 7.0),
+            ["225 MiB of memory in the third quarter, 275 in the last"]
+        );
+        assert_eq!(
+            run(|_| 50.0, |minute| 4.0 * minute),
+            ["100 MiB of store in the third quarter, 140 in the last"]
+        );
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     AgentMode, Options, Summary, audit, faults, kill_targets, leaks,
-    points::{self, CrashTrigger, CrashPoint},
+    points::{self, CrashPoint, CrashTrigger},
     process::{Launcher, Process},
     user::{self, User},
     wait::STALL_TIMEOUT,
@@ -36,8 +36,15 @@ enum Victim {
 
 /// Rounds alternate between these and the named crash points, so a few dozen rounds cover all of
 /// them. `Agent` is skipped unless the agent is a separate process.
-const VICTIMS: [Victim; 7] =
-    [Victim::Server, Victim::Agent, Victim::Shims, Victim::Spawner, Victim::Agent, Victim::ServerTwice, Victim::ServerAndShims];
+const VICTIMS: [Victim; 7] = [
+    Victim::Server,
+    Victim::Agent,
+    Victim::Shims,
+    Victim::Spawner,
+    Victim::Agent,
+    Victim::ServerTwice,
+    Victim::ServerAndShims,
+];
 
 struct Run {
     launcher: Launcher,
@@ -55,11 +62,23 @@ struct Run {
 /// # Errors
 ///
 /// Returns the first violated invariant, or a setup or cleanup failure.
-pub async fn run(options: Options, agent: AgentMode, rounds: u32, mut on_round: impl FnMut(&Summary)) -> Result<Summary> {
-    let (launcher, user, library) = (Launcher::new(&options, agent)?, User::new(&options)?, faults::build_library(&options.directory)?);
-    let mut run = Run { launcher, user, library, server: None, agent: None, summary: Summary::default() };
-    let result =
-        run.run_rounds(agent, rounds, &mut on_round).await.with_context(|| format!("after {} rounds of seed {}", run.summary.rounds, options.seed));
+pub async fn run(
+    options: Options,
+    agent: AgentMode,
+    rounds: u32,
+    mut on_round: impl FnMut(&Summary),
+) -> Result<Summary> {
+    let (launcher, user, library) = (
+        Launcher::new(&options, agent)?,
+        User::new(&options)?,
+        faults::build_library(&options.directory)?,
+    );
+    let mut run =
+        Run { launcher, user, library, server: None, agent: None, summary: Summary::default() };
+    let result = run
+        .run_rounds(agent, rounds, &mut on_round)
+        .await
+        .with_context(|| format!("after {} rounds of seed {}", run.summary.rounds, options.seed));
     let cleanup = run.clean_up().await;
     result?;
     cleanup?;
@@ -70,9 +89,17 @@ pub async fn run(options: Options, agent: AgentMode, rounds: u32, mut on_round: 
 }
 
 impl Run {
-    async fn run_rounds(&mut self, agent: AgentMode, rounds: u32, on_round: &mut impl FnMut(&Summary)) -> Result<()> {
+    async fn run_rounds(
+        &mut self,
+        agent: AgentMode,
+        rounds: u32,
+        on_round: &mut impl FnMut(&Summary),
+    ) -> Result<()> {
         let points = points::reachable(agent == AgentMode::InServer);
-        let victims: Vec<_> = VICTIMS.into_iter().filter(|victim| agent == AgentMode::Separate || *victim != Victim::Agent).collect();
+        let victims: Vec<_> = VICTIMS
+            .into_iter()
+            .filter(|victim| agent == AgentMode::Separate || *victim != Victim::Agent)
+            .collect();
         self.summary.crashes_by_point = points.iter().map(|point| (*point, 0)).collect();
         for round in 0..rounds as usize {
             match round % 2 {
@@ -92,7 +119,9 @@ impl Run {
         self.user.verify(&client).await?;
         match victim {
             Victim::Server | Victim::ServerTwice | Victim::ServerAndShims => {
-                timeout(self.random_delay(), self.user.work(&client, None)).await.unwrap_or(Ok(()))?;
+                timeout(self.random_delay(), self.user.work(&client, None))
+                    .await
+                    .unwrap_or(Ok(()))?;
                 self.kill_server().await?;
             }
             Victim::Shims | Victim::Spawner | Victim::Agent => self.work_briefly(&client).await?,
@@ -112,8 +141,13 @@ impl Run {
                 }
             }
             Victim::Spawner => {
-                let parent = self.agent.as_ref().or(self.server.as_ref()).context("the server is not running")?;
-                self.summary.spawners_killed += usize::from(kill_targets::kill_spawner(parent.pid()?)?);
+                let parent = self
+                    .agent
+                    .as_ref()
+                    .or(self.server.as_ref())
+                    .context("the server is not running")?;
+                self.summary.spawners_killed +=
+                    usize::from(kill_targets::kill_spawner(parent.pid()?)?);
             }
             Victim::Agent => self.kill_agent().await?,
         }
@@ -156,7 +190,12 @@ impl Run {
                     // Request errors are expected if the server has crashed. Report any other
                     // error.
                     if let Err(error) = result
-                        && !(error.chain().any(|cause| cause.is::<kube::Error>()) && timeout(STALL_TIMEOUT / 2, server.wait_killed()).await.is_ok())
+                        && !(
+                            error.chain().any(|cause| cause.is::<kube::Error>()) && timeout(
+                                STALL_TIMEOUT / 2,
+                                server.wait_killed()
+                            ).await.is_ok()
+                        )
                     {
                         return Err(error);
                     }
@@ -176,7 +215,8 @@ impl Run {
         self.agent.take().context("the agent is not running")?.kill().await?;
         self.summary.agents_killed += 1;
         if self.user.random.random_bool(0.5) {
-            let next = self.launcher.spawn_agent()?.context("the agent is not a separate process")?;
+            let next =
+                self.launcher.spawn_agent()?.context("the agent is not a separate process")?;
             self.kill_during_startup(next).await?;
             self.summary.agents_killed += 1;
         }
@@ -191,7 +231,11 @@ impl Run {
 
     /// Returns the number of Pods whose shim was killed.
     fn kill_shims(&mut self) -> Result<usize> {
-        let lost = kill_targets::kill_shims(&self.launcher.node_data(), SHIM_KILL_PROBABILITY, &mut self.user.random)?;
+        let lost = kill_targets::kill_shims(
+            &self.launcher.node_data(),
+            SHIM_KILL_PROBABILITY,
+            &mut self.user.random,
+        )?;
         self.summary.shims_killed += lost.len();
         self.user.lost.extend(lost.iter().cloned());
         Ok(lost.len())

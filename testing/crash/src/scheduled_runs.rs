@@ -46,16 +46,24 @@ pub enum Step {
 /// Fails if a request fails.
 pub async fn create(client: &Client, number: usize, replaces: bool, evidence: &Path) -> Result<()> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace"});
-    Api::<Namespace>::all(client.clone()).patch(NAMESPACE, &PatchParams::apply("crash"), &Patch::Apply(namespace)).await?;
+    Api::<Namespace>::all(client.clone())
+        .patch(NAMESPACE, &PatchParams::apply("crash"), &Patch::Apply(namespace))
+        .await?;
     let name = format!("due-{number}");
     let template = workload::template(SCRIPT, evidence, &[("CRON_JOB", &name)]);
-    let cron_job = serde_json::from_value(json!({"metadata": {"name": name}, "spec": {
-        "schedule": SCHEDULE,
-        "timeZone": "Etc/UTC",
-        "concurrencyPolicy": if replaces { "Replace" } else { "Allow" },
-        "successfulJobsHistoryLimit": 0,
-        "jobTemplate": {"metadata": {"annotations": workload::short_backoff()}, "spec": {"backoffLimit": 1000, "template": template}},
-    }}))?;
+    let cron_job = serde_json::from_value(json!({
+        "metadata": {"name": name},
+        "spec": {
+            "schedule": SCHEDULE,
+            "timeZone": "Etc/UTC",
+            "concurrencyPolicy": if replaces { "Replace" } else { "Allow" },
+            "successfulJobsHistoryLimit": 0,
+            "jobTemplate": {
+                "metadata": {"annotations": workload::short_backoff()},
+                "spec": {"backoffLimit": 1000, "template": template},
+            },
+        },
+    }))?;
     api(client).create(&PostParams::default(), &cron_job).await?;
     Ok(())
 }
@@ -72,18 +80,29 @@ pub async fn step(client: &Client, evidence: &Path) -> Result<Step> {
     let (name, status) = (cron_job.name_any(), cron_job.status.clone().unwrap_or_default());
     if status.last_schedule_time.is_none() {
         let replaces = cron_job.spec.concurrency_policy.as_deref() == Some("Replace");
-        let active = if replaces { vec![apply_previous_job(client, cron_job).await?] } else { Vec::new() };
+        let active =
+            if replaces { vec![apply_previous_job(client, cron_job).await?] } else { Vec::new() };
         let patch = json!({"status": {"lastScheduleTime": LAST_RUN, "active": active}});
         api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
     }
     if status.last_successful_time.is_none() || status.active.iter().flatten().next().is_some() {
         return Ok(Step::Waiting(list.metadata.resource_version.unwrap_or_default()));
     }
-    ensure!(json!(status.last_schedule_time) != LAST_RUN, "CronJob {name} ran but lastScheduleTime did not advance: {}", json!(status));
-    let jobs = fs::read_dir(evidence.join(&name)).with_context(|| format!("CronJob {name} succeeded but no container ran"))?.count();
+    ensure!(
+        json!(status.last_schedule_time) != LAST_RUN,
+        "CronJob {name} ran but lastScheduleTime did not advance: {}",
+        json!(status)
+    );
+    let jobs = fs::read_dir(evidence.join(&name))
+        .with_context(|| format!("CronJob {name} succeeded but no container ran"))?
+        .count();
     ensure!(jobs == 1, "{jobs} Jobs ran for one scheduled time of CronJob {name}");
     let replaced = Api::<Job>::namespaced(client.clone(), NAMESPACE).get_opt(&name).await?;
-    ensure!(replaced.is_none(), "CronJob {name} did not replace its active Job: {}", json!(replaced));
+    ensure!(
+        replaced.is_none(),
+        "CronJob {name} did not replace its active Job: {}",
+        json!(replaced)
+    );
     api.delete(&name, &DeleteParams::background()).await?;
     Ok(Step::Completed)
 }
@@ -95,7 +114,10 @@ async fn apply_previous_job(client: &Client, cron_job: &CronJob) -> Result<Objec
     let metadata = json!({"ownerReferences": [cron_job.controller_owner_ref(&())]});
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec});
     let jobs = Api::<Job>::namespaced(client.clone(), NAMESPACE);
-    Ok(jobs.patch(&cron_job.name_any(), &PatchParams::apply("crash"), &Patch::Apply(job)).await?.object_ref(&()))
+    Ok(jobs
+        .patch(&cron_job.name_any(), &PatchParams::apply("crash"), &Patch::Apply(job))
+        .await?
+        .object_ref(&()))
 }
 
 /// Drives the current CronJob, if any, to completion.
@@ -105,7 +127,9 @@ async fn apply_previous_job(client: &Client, cron_job: &CronJob) -> Result<Objec
 /// Fails on a timeout or if a step fails.
 pub async fn finish(client: &Client, evidence: &Path) -> Result<()> {
     while let Step::Waiting(revision) = step(client, evidence).await? {
-        wait_for_event(&api(client), &ListParams::default(), &revision).await.context("a CronJob did not run its missed schedule")?;
+        wait_for_event(&api(client), &ListParams::default(), &revision)
+            .await
+            .context("a CronJob did not run its missed schedule")?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+pub use resource_usage::{MIN_DURATION, Sample};
 use tokio::time::Instant;
 
 use crate::{
@@ -15,8 +16,6 @@ use crate::{
     user::{self, User},
 };
 
-pub use resource_usage::{MIN_DURATION, Sample};
-
 /// Time between two samples.
 const PERIOD: Duration = Duration::from_secs(10);
 
@@ -26,7 +25,11 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// # Errors
 ///
 /// Fails on a violated invariant, a leak, resource growth or a setup or cleanup failure.
-pub async fn run(options: &Options, duration: Duration, mut on_sample: impl FnMut(&Sample)) -> Result<WorkloadStats> {
+pub async fn run(
+    options: &Options,
+    duration: Duration,
+    mut on_sample: impl FnMut(&Sample),
+) -> Result<WorkloadStats> {
     let mut user = User::new(options)?;
     let launcher = Launcher::new(options, AgentMode::InServer)?;
     let mut server = launcher.spawn_server([])?;
@@ -57,6 +60,10 @@ pub async fn run(options: &Options, duration: Duration, mut on_sample: impl FnMu
     audit::check_started_at_most_once(&user.evidence)?;
     leaks::check(&options.data())?;
     let grown = resource_usage::detect_growth(&samples);
-    ensure!(duration < MIN_DURATION || grown.is_empty(), "the server's resource usage keeps growing: {}", grown.join("; "));
+    ensure!(
+        duration < MIN_DURATION || grown.is_empty(),
+        "the server's resource usage keeps growing: {}",
+        grown.join("; ")
+    );
     Ok(user.stats)
 }

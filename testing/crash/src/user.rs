@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::{
     Options,
     audit::{self, CONTROLLER_UID},
-    ledger::{Deletion, Entry, Ledger, COUNTER_KEY},
+    ledger::{COUNTER_KEY, Deletion, Entry, Ledger},
     orphans,
     scheduled_runs::{self, Step},
     wait::{STALL_TIMEOUT, wait_for_event},
@@ -64,7 +64,10 @@ pub struct WorkloadStats {
 impl std::fmt::Display for WorkloadStats {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let WorkloadStats { jobs, pods, detached_pods, runs, lines, writes } = self;
-        write!(formatter, "{writes} acknowledged writes, {jobs} Jobs, {pods} Pods, {lines} log lines, ")?;
+        write!(
+            formatter,
+            "{writes} acknowledged writes, {jobs} Jobs, {pods} Pods, {lines} log lines, "
+        )?;
         write!(formatter, "{detached_pods} detached Pods, {runs} CronJob runs")
     }
 }
@@ -74,7 +77,14 @@ impl User {
         let evidence = options.directory.join("evidence");
         fs::create_dir_all(&evidence)?;
         let random = StdRng::seed_from_u64(options.seed);
-        Ok(User { evidence, random, ledger: Ledger::default(), lost: BTreeSet::new(), create_requests: 0, stats: WorkloadStats::default() })
+        Ok(User {
+            evidence,
+            random,
+            ledger: Ledger::default(),
+            lost: BTreeSet::new(),
+            create_requests: 0,
+            stats: WorkloadStats::default(),
+        })
     }
 
     /// Verifies the server's state against the ledger.
@@ -83,7 +93,8 @@ impl User {
     ///
     /// Fails if a request fails or an acknowledged write was lost.
     pub async fn verify(&mut self, client: &Client) -> Result<()> {
-        let jobs = Api::<Job>::default_namespaced(client.clone()).list(&ListParams::default()).await?;
+        let jobs =
+            Api::<Job>::default_namespaced(client.clone()).list(&ListParams::default()).await?;
         let counter = Api::<ConfigMap>::default_namespaced(client.clone()).get_opt(COUNTER).await?;
         self.ledger.verify(&jobs.items, counter.as_ref())
     }
@@ -105,7 +116,9 @@ impl User {
             let next_event = next_job_event(client, &revision);
             match deadline {
                 // Cancelling a watch is safe.
-                Some(deadline) => tokio::time::timeout_at(deadline, next_event).await.unwrap_or(Ok(()))?,
+                Some(deadline) => {
+                    tokio::time::timeout_at(deadline, next_event).await.unwrap_or(Ok(()))?
+                }
                 None => next_event.await?,
             }
         }
@@ -118,7 +131,9 @@ impl User {
         let shape = workload::choose_shape(&mut self.random);
         let job = workload::job(&name, shape, &self.evidence, &mut self.random)?;
         self.ledger.jobs.insert(name.clone(), Entry { shape, uid: None, deletion: Deletion::None });
-        let created = Api::<Job>::default_namespaced(client.clone()).create(&PostParams::default(), &job).await?;
+        let created = Api::<Job>::default_namespaced(client.clone())
+            .create(&PostParams::default(), &job)
+            .await?;
         if let Some(entry) = self.ledger.jobs.get_mut(&name) {
             entry.uid = created.metadata.uid;
         }
@@ -131,7 +146,13 @@ impl User {
         match scheduled_runs::step(client, &self.evidence).await? {
             Step::Absent => {
                 self.create_requests += 1;
-                scheduled_runs::create(client, self.create_requests, self.stats.runs.is_multiple_of(2), &self.evidence).await?;
+                scheduled_runs::create(
+                    client,
+                    self.create_requests,
+                    self.stats.runs.is_multiple_of(2),
+                    &self.evidence,
+                )
+                .await?;
             }
             Step::Waiting(_) => {}
             Step::Completed => self.stats.runs += 1,
@@ -142,7 +163,11 @@ impl User {
     async fn increment_counter(&mut self, client: &Client) -> Result<()> {
         self.ledger.sent += 1;
         let number = self.ledger.sent;
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {COUNTER_KEY: number.to_string()}});
+        let map = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "data": {COUNTER_KEY: number.to_string()},
+        });
         let maps = Api::<ConfigMap>::default_namespaced(client.clone());
         maps.patch(COUNTER, &PatchParams::apply("crash").force(), &Patch::Apply(map)).await?;
         self.ledger.acknowledged = number;
@@ -155,28 +180,37 @@ impl User {
     async fn process_jobs(&mut self, client: &Client, draining: bool) -> Result<Option<String>> {
         let api = Api::<Job>::default_namespaced(client.clone());
         let list = api.list(&ListParams::default()).await?;
-        let existing: BTreeSet<String> = list.items.iter().filter_map(|job| job.metadata.name.clone()).collect();
+        let existing: BTreeSet<String> =
+            list.items.iter().filter_map(|job| job.metadata.name.clone()).collect();
         // Forget Jobs that are gone after an acknowledged deletion.
-        self.ledger.jobs.retain(|name, entry| entry.deletion != Deletion::Acknowledged || existing.contains(name));
+        self.ledger.jobs.retain(|name, entry| {
+            entry.deletion != Deletion::Acknowledged || existing.contains(name)
+        });
         let runs_forever = |job: &Job| {
             let entry = job.metadata.name.as_ref().and_then(|name| self.ledger.jobs.get(name));
-            entry.is_some_and(|entry| entry.shape == Shape::Endless) && has_ready_pods(job) && !is_suspended(job)
+            entry.is_some_and(|entry| entry.shape == Shape::Endless)
+                && has_ready_pods(job)
+                && !is_suspended(job)
         };
         // If only endless Jobs remain, no event would arrive, so act on all of them.
         let delete_all = draining || list.items.iter().all(runs_forever);
         let mut busy = false;
         for job in list.items.iter().filter(|job| job.metadata.deletion_timestamp.is_none()) {
             let name = job.metadata.name.clone().unwrap_or_default();
-            let Some(entry) = self.ledger.jobs.get(&name).cloned() else { bail!("unknown Job {name}") };
+            let Some(entry) = self.ledger.jobs.get(&name).cloned() else {
+                bail!("unknown Job {name}")
+            };
             if audit::is_finished(job) {
-                self.audit(client, job, entry.shape)
-                    .await
-                    .with_context(|| format!("{:?} Job {name}: {}", entry.shape, json!(job.status)))?;
+                self.audit(client, job, entry.shape).await.with_context(|| {
+                    format!("{:?} Job {name}: {}", entry.shape, json!(job.status))
+                })?;
             } else if is_suspended(job) {
                 if !audit::is_fully_suspended(job) {
                     continue;
                 }
-            } else if entry.shape != Shape::Endless || !(delete_all || has_ready_pods(job) && self.random.random_bool(0.5)) {
+            } else if entry.shape != Shape::Endless
+                || !(delete_all || has_ready_pods(job) && self.random.random_bool(0.5))
+            {
                 continue;
             } else if self.disturb(client, job).await? {
                 busy = true;
@@ -185,28 +219,39 @@ impl User {
             self.delete(&api, &name).await?;
             busy = true;
         }
-        Ok((!busy && !self.ledger.jobs.is_empty()).then(|| list.metadata.resource_version.unwrap_or_default()))
+        Ok((!busy && !self.ledger.jobs.is_empty())
+            .then(|| list.metadata.resource_version.unwrap_or_default()))
     }
 
     /// Makes the controller adopt, release or delete Pods of an endless Job. Returns `false` if the
     /// Job should be deleted instead.
     async fn disturb(&mut self, client: &Client, job: &Job) -> Result<bool> {
-        let (pods, uid) = (Api::<Pod>::default_namespaced(client.clone()), job.uid().unwrap_or_default());
+        let (pods, uid) =
+            (Api::<Pod>::default_namespaced(client.clone()), job.uid().unwrap_or_default());
         orphans::settle(&pods, &uid).await.with_context(|| format!("Job {}", job.name_any()))?;
         match self.random.random_range(0..4) {
             0 => return Ok(false),
             1 => {
                 let suspension = Patch::Merge(json!({"spec": {"suspend": true}}));
-                Api::<Job>::default_namespaced(client.clone()).patch(&job.name_any(), &PatchParams::default(), &suspension).await?;
+                Api::<Job>::default_namespaced(client.clone())
+                    .patch(&job.name_any(), &PatchParams::default(), &suspension)
+                    .await?;
                 self.stats.writes += 1;
             }
-            _ => self.stats.detached_pods += usize::from(orphans::detach_pod(&pods, &uid, &mut self.random).await?),
+            _ => {
+                self.stats.detached_pods +=
+                    usize::from(orphans::detach_pod(&pods, &uid, &mut self.random).await?)
+            }
         }
         Ok(true)
     }
 
     async fn delete(&mut self, api: &Api<Job>, name: &str) -> Result<()> {
-        let params = if self.random.random_bool(0.5) { DeleteParams::background() } else { DeleteParams::foreground() };
+        let params = if self.random.random_bool(0.5) {
+            DeleteParams::background()
+        } else {
+            DeleteParams::foreground()
+        };
         self.mark(name, Deletion::Requested);
         api.delete(name, &params).await?;
         self.mark(name, Deletion::Acknowledged);
@@ -223,18 +268,28 @@ impl User {
     async fn audit(&mut self, client: &Client, job: &Job, shape: Shape) -> Result<()> {
         let uid = job.metadata.uid.clone().unwrap_or_default();
         let api = Api::<Pod>::default_namespaced(client.clone());
-        let pods = api.list(&ListParams::default().labels(&format!("{CONTROLLER_UID}={uid}"))).await?.items;
+        let pods = api
+            .list(&ListParams::default().labels(&format!("{CONTROLLER_UID}={uid}")))
+            .await?
+            .items;
         let evidence = audit::read_evidence(&audit::directory(&self.evidence, shape, &uid))?;
         audit::check_pod_counts(job, &pods, &evidence)?;
-        let lost = pods.iter().filter(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.lost.contains(uid)));
+        let lost = pods
+            .iter()
+            .filter(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.lost.contains(uid)));
         audit::check_outcome(job, shape, lost.count().try_into()?)?;
         for pod in &pods {
             let name = pod.metadata.name.clone().unwrap_or_default();
             let uid = pod.metadata.uid.clone().unwrap_or_default();
-            let log = tokio::time::timeout(STALL_TIMEOUT, api.logs(&name, &LogParams::default())).await.context("timed out reading the log")?;
+            let log = tokio::time::timeout(STALL_TIMEOUT, api.logs(&name, &LogParams::default()))
+                .await
+                .context("timed out reading the log")?;
             let log = match log {
                 // The shim was killed before it opened the log.
-                Err(kube::Error::Api(status)) if self.lost.contains(&uid) && status.message.ends_with("is not on this node") => {
+                Err(kube::Error::Api(status))
+                    if self.lost.contains(&uid)
+                        && status.message.ends_with("is not on this node") =>
+                {
                     String::new()
                 }
                 log => log.with_context(|| format!("logs of Pod {name}: {}", json!(pod.status)))?,
@@ -265,7 +320,12 @@ impl User {
 }
 
 async fn next_job_event(client: &Client, revision: &str) -> Result<()> {
-    wait_for_event(&Api::<Job>::default_namespaced(client.clone()), &ListParams::default(), revision).await
+    wait_for_event(
+        &Api::<Job>::default_namespaced(client.clone()),
+        &ListParams::default(),
+        revision,
+    )
+    .await
 }
 
 fn is_suspended(job: &Job) -> bool {
@@ -286,7 +346,9 @@ pub async fn delete_all(client: Client) -> Result<()> {
     Api::<Job>::default_namespaced(client.clone()).delete_collection(&params, &all).await?;
     // These remain only after an invariant violation.
     scheduled_runs::api(&client).delete_collection(&params, &all).await?;
-    Api::<Pod>::default_namespaced(client.clone()).delete_collection(&params, &all.clone().labels(orphans::DETACHED_LABEL)).await?;
+    Api::<Pod>::default_namespaced(client.clone())
+        .delete_collection(&params, &all.clone().labels(orphans::DETACHED_LABEL))
+        .await?;
     let pods = Api::<Pod>::all(client);
     loop {
         let list = pods.list(&all).await?;

@@ -24,9 +24,14 @@ where
     K: Resource + Clone + DeserializeOwned + Debug,
 {
     // A bookmark every minute would look like progress.
-    let watch_params = WatchParams { label_selector: list_params.label_selector.clone(), ..WatchParams::default().disable_bookmarks() };
+    let watch_params = WatchParams {
+        label_selector: list_params.label_selector.clone(),
+        ..WatchParams::default().disable_bookmarks()
+    };
     let stream = api.watch(&watch_params, revision).await?;
     pin_mut!(stream);
-    tokio::time::timeout(STALL_TIMEOUT, stream.next()).await.with_context(|| format!("no event within {STALL_TIMEOUT:?}"))?;
+    tokio::time::timeout(STALL_TIMEOUT, stream.next())
+        .await
+        .with_context(|| format!("no event within {STALL_TIMEOUT:?}"))?;
     Ok(())
 }

@@ -26,7 +26,8 @@ pub enum Shape {
     Endless,
 }
 
-const SHAPES: [Shape; 5] = [Shape::Plain, Shape::Indexed, Shape::Retried, Shape::Restarted, Shape::Endless];
+const SHAPES: [Shape; 5] =
+    [Shape::Plain, Shape::Indexed, Shape::Retried, Shape::Restarted, Shape::Endless];
 
 /// Appends a line to a per-Pod file on every start and exit. `first` succeeds exactly once per
 /// argument, across containers and crashes.
@@ -59,31 +60,54 @@ pub fn choose_shape(random: &mut StdRng) -> Shape {
     *SHAPES.choose(random).unwrap_or(&Shape::Plain)
 }
 
-pub fn job(name: &str, shape: Shape, evidence: &Path, random: &mut StdRng) -> Result<Job, serde_json::Error> {
+pub fn job(
+    name: &str,
+    shape: Shape,
+    evidence: &Path,
+    random: &mut StdRng,
+) -> Result<Job, serde_json::Error> {
     let lines = *[1usize, 50, 1500].choose(random).unwrap_or(&1);
     // Pauses keep some containers running when a process is killed.
     let pause = *["0", "0.1", "1"].choose(random).unwrap_or(&"0");
     // Lost containers also count against the backoff limit.
     let mut spec = match shape {
         Shape::Plain => json!({"completions": 4, "parallelism": 2, "backoffLimit": 1000}),
-        Shape::Indexed => json!({"completions": 4, "parallelism": 4, "completionMode": "Indexed", "backoffLimitPerIndex": 1}),
+        Shape::Indexed => {
+            json!({
+                "completions": 4,
+                "parallelism": 4,
+                "completionMode": "Indexed",
+                "backoffLimitPerIndex": 1,
+            })
+        }
         Shape::Retried => json!({"completions": 2, "backoffLimit": 1000}),
         Shape::Restarted => json!({"completions": 1, "backoffLimit": 1000}),
         Shape::Endless => json!({"parallelism": random.random_range(1..3), "backoffLimit": 1000}),
     };
-    spec["template"] = template(SCRIPT, evidence, &[("SHAPE", &format!("{shape:?}")), ("LINES", &lines.to_string()), ("PAUSE", pause)]);
+    spec["template"] = template(
+        SCRIPT,
+        evidence,
+        &[("SHAPE", &format!("{shape:?}")), ("LINES", &lines.to_string()), ("PAUSE", pause)],
+    );
     spec["template"]["spec"]["automountServiceAccountToken"] = json!(random.random_bool(0.5));
     if shape == Shape::Restarted {
         spec["template"]["spec"]["restartPolicy"] = json!("OnFailure");
     }
-    serde_json::from_value(json!({"metadata": {"name": name, "annotations": short_backoff()}, "spec": spec}))
+    serde_json::from_value(
+        json!({"metadata": {"name": name, "annotations": short_backoff()}, "spec": spec}),
+    )
 }
 
 /// Returns a Pod template that runs `script` with `variables`, the UIDs in `POD` and `JOB`, and
 /// `/evidence` mounted.
 pub fn template(script: &str, evidence: &Path, variables: &[(&str, &str)]) -> Value {
-    let fields = [("POD", "metadata.uid".to_owned()), ("JOB", format!("metadata.labels['{CONTROLLER_UID}']"))];
-    let fields = fields.into_iter().map(|(name, path)| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
+    let fields = [
+        ("POD", "metadata.uid".to_owned()),
+        ("JOB", format!("metadata.labels['{CONTROLLER_UID}']")),
+    ];
+    let fields = fields
+        .into_iter()
+        .map(|(name, path)| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
     let variables = variables.iter().map(|(name, value)| json!({"name": name, "value": value}));
     json!({"spec": {
         "restartPolicy": "Never",

@@ -28,18 +28,26 @@ pub fn allowed_bytes(target: &Target, length: usize) -> usize {
 ///
 /// Returns a description if the target panics or exceeds the memory limit.
 pub fn check(target: &Target, input: &[u8]) -> Result<usize, String> {
-    let (outcome, peak) = memory::measure_peak(|| catch_unwind(AssertUnwindSafe(|| (target.run)(input))));
+    let (outcome, peak) =
+        memory::measure_peak(|| catch_unwind(AssertUnwindSafe(|| (target.run)(input))));
     if let Err(payload) = outcome {
         return Err(format!("{}: {}", target.name, panic_message(payload.as_ref())));
     }
     if peak > allowed_bytes(target, input.len()) {
-        return Err(format!("{}: {} bytes of input took {peak} bytes of memory", target.name, input.len()));
+        return Err(format!(
+            "{}: {} bytes of input took {peak} bytes of memory",
+            target.name,
+            input.len()
+        ));
     }
     Ok(peak)
 }
 
 fn panic_message(payload: &(dyn Any + Send)) -> String {
-    let text = payload.downcast_ref::<String>().map(String::as_str).or_else(|| payload.downcast_ref::<&str>().copied());
+    let text = payload
+        .downcast_ref::<String>()
+        .map(String::as_str)
+        .or_else(|| payload.downcast_ref::<&str>().copied());
     text.unwrap_or("panic without a message").to_owned()
 }
 
@@ -59,9 +67,15 @@ mod tests {
         let mut failures = Vec::new();
         for target in targets() {
             let mutator = mutation::Mutator::new(target);
-            let seeds = (target.seeds)().into_iter().map(|seed| (format!("seed {}", String::from_utf8_lossy(&seed)), seed));
-            let mutated =
-                (0..INPUTS).map(|number| (format!("cargo xtask fuzz --target {} --seed {number}", target.name), mutator.input(number)));
+            let seeds = (target.seeds)()
+                .into_iter()
+                .map(|seed| (format!("seed {}", String::from_utf8_lossy(&seed)), seed));
+            let mutated = (0..INPUTS).map(|number| {
+                (
+                    format!("cargo xtask fuzz --target {} --seed {number}", target.name),
+                    mutator.input(number),
+                )
+            });
             for (name, input) in seeds.chain(mutated) {
                 if let Err(reason) = check(&target, &input) {
                     failures.push(format!("{name}: {reason}"));
@@ -77,7 +91,13 @@ mod tests {
             assert!(input != b"bad", "deliberate panic");
             std::hint::black_box(vec![0u8; input.len() * 10_000_000]);
         }
-        let target = Target { name: "greedy", run: greedy, seeds: Vec::new, tokens: &[], allows_copies: false };
+        let target = Target {
+            name: "greedy",
+            run: greedy,
+            seeds: Vec::new,
+            tokens: &[],
+            allows_copies: false,
+        };
         assert!(check(&target, b"bad").unwrap_err().contains("deliberate panic"));
         assert!(check(&target, b"a").unwrap_err().contains("of memory"));
         assert!(check(&target, b"").is_ok());

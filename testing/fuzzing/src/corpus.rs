@@ -40,10 +40,18 @@ mod tests {
     #[test]
     fn writes_seeds_and_dictionary() {
         let directory = tempfile::tempdir().unwrap();
-        let target =
-            Target { name: "small", run: |_| (), seeds: || vec![b"a".to_vec(), vec![0, 255]], tokens: &["\"", "é"], allows_copies: false };
+        let target = Target {
+            name: "small",
+            run: |_| (),
+            seeds: || vec![b"a".to_vec(), vec![0, 255]],
+            tokens: &["\"", "é"],
+            allows_copies: false,
+        };
         write(&target, directory.path()).unwrap();
         assert_eq!(fs::read(directory.path().join("corpus/small/seed-1")).unwrap(), [0, 255]);
-        assert_eq!(fs::read_to_string(directory.path().join("dictionaries/small")).unwrap(), "\"\\x22\"\n\"\\xC3\\xA9\"\n");
+        assert_eq!(
+            fs::read_to_string(directory.path().join("dictionaries/small")).unwrap(),
+            "\"\\x22\"\n\"\\xC3\\xA9\"\n"
+        );
     }
 }

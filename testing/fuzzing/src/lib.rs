@@ -61,7 +61,13 @@ const JSON_TOKENS: &[&str] = &[
 #[cfg_attr(not(feature = "server"), allow(unused_mut))]
 pub fn targets() -> Vec<Target> {
     let mut targets = vec![
-        Target { name: "json", run: objects::json, seeds: objects::json_seeds, tokens: JSON_TOKENS, allows_copies: false },
+        Target {
+            name: "json",
+            run: objects::json,
+            seeds: objects::json_seeds,
+            tokens: JSON_TOKENS,
+            allows_copies: false,
+        },
         Target {
             name: "protobuf",
             run: objects::protobuf,
@@ -69,8 +75,20 @@ pub fn targets() -> Vec<Target> {
             tokens: &["k8s\0", "\n\u{7f}", "\u{1}", "\u{12}\u{0}", "\u{8}\u{1}"],
             allows_copies: false,
         },
-        Target { name: "json-patch", run: patches::json, seeds: patches::json_seeds, tokens: patches::JSON_PATCH_TOKENS, allows_copies: true },
-        Target { name: "merge-patch", run: patches::merge, seeds: patches::merge_seeds, tokens: JSON_TOKENS, allows_copies: false },
+        Target {
+            name: "json-patch",
+            run: patches::json,
+            seeds: patches::json_seeds,
+            tokens: patches::JSON_PATCH_TOKENS,
+            allows_copies: true,
+        },
+        Target {
+            name: "merge-patch",
+            run: patches::merge,
+            seeds: patches::merge_seeds,
+            tokens: JSON_TOKENS,
+            allows_copies: false,
+        },
         Target {
             name: "strategic-merge-patch",
             run: patches::strategic,
@@ -78,7 +96,13 @@ pub fn targets() -> Vec<Target> {
             tokens: patches::STRATEGIC_TOKENS,
             allows_copies: false,
         },
-        Target { name: "apply", run: patches::apply, seeds: patches::apply_seeds, tokens: JSON_TOKENS, allows_copies: false },
+        Target {
+            name: "apply",
+            run: patches::apply,
+            seeds: patches::apply_seeds,
+            tokens: JSON_TOKENS,
+            allows_copies: false,
+        },
         Target {
             name: "field-paths",
             run: patches::field_paths,
@@ -93,7 +117,13 @@ pub fn targets() -> Vec<Target> {
             tokens: parsers::SELECTOR_TOKENS,
             allows_copies: false,
         },
-        Target { name: "cron", run: parsers::cron, seeds: parsers::cron_seeds, tokens: parsers::CRON_TOKENS, allows_copies: false },
+        Target {
+            name: "cron",
+            run: parsers::cron,
+            seeds: parsers::cron_seeds,
+            tokens: parsers::CRON_TOKENS,
+            allows_copies: false,
+        },
         Target {
             name: "quantities",
             run: parsers::quantities,
@@ -104,9 +134,27 @@ pub fn targets() -> Vec<Target> {
     ];
     #[cfg(feature = "server")]
     targets.extend([
-        Target { name: "yaml", run: objects::yaml, seeds: objects::yaml_seeds, tokens: objects::YAML_TOKENS, allows_copies: false },
-        Target { name: "images", run: parsers::images, seeds: parsers::image_seeds, tokens: parsers::IMAGE_TOKENS, allows_copies: false },
-        Target { name: "requests", run: requests::run, seeds: requests::seeds, tokens: JSON_TOKENS, allows_copies: true },
+        Target {
+            name: "yaml",
+            run: objects::yaml,
+            seeds: objects::yaml_seeds,
+            tokens: objects::YAML_TOKENS,
+            allows_copies: false,
+        },
+        Target {
+            name: "images",
+            run: parsers::images,
+            seeds: parsers::image_seeds,
+            tokens: parsers::IMAGE_TOKENS,
+            allows_copies: false,
+        },
+        Target {
+            name: "requests",
+            run: requests::run,
+            seeds: requests::seeds,
+            tokens: JSON_TOKENS,
+            allows_copies: true,
+        },
     ]);
     targets
 }

@@ -2,8 +2,10 @@
 //! allocator.
 #![allow(unsafe_code)] // Implements `GlobalAlloc`.
 
-use std::alloc::{GlobalAlloc, Layout};
-use std::cell::Cell;
+use std::{
+    alloc::{GlobalAlloc, Layout},
+    cell::Cell,
+};
 
 use mimalloc::MiMalloc;
 

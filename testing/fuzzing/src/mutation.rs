@@ -40,7 +40,8 @@ fn random_range(bytes: &[u8], random: &mut StdRng) -> std::ops::Range<usize> {
         return 0..0;
     }
     let start = random.random_range(0..bytes.len());
-    let max_length = (bytes.len() - start).min(if random.random_bool(0.8) { 32 } else { usize::MAX });
+    let max_length =
+        (bytes.len() - start).min(if random.random_bool(0.8) { 32 } else { usize::MAX });
     start..start + random.random_range(1..=max_length)
 }
 
@@ -76,7 +77,8 @@ fn mutate(bytes: &mut Vec<u8>, target: &Target, seeds: &[Vec<u8>], random: &mut 
                 bytes[random_range(bytes, random)].to_vec()
             };
             let max_repeats = MAX_INPUT_BYTES / piece.len().max(1);
-            let max_repeats = if random.random_bool(0.7) { max_repeats.min(200) } else { max_repeats };
+            let max_repeats =
+                if random.random_bool(0.7) { max_repeats.min(200) } else { max_repeats };
             let times = random.random_range(0..=max_repeats);
             bytes.splice(position..position, piece.repeat(times));
         }

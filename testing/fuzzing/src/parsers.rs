@@ -10,8 +10,24 @@ use piecework_api::{
 };
 use piecework_json::json;
 
-pub(crate) const SELECTOR_TOKENS: &[&str] =
-    &[" in (", " notin (", ")", ",", "=", "==", "!=", "!", ">", "<", "(", "\\", "\\,", "a=b,", "metadata.name=", "é"];
+pub(crate) const SELECTOR_TOKENS: &[&str] = &[
+    " in (",
+    " notin (",
+    ")",
+    ",",
+    "=",
+    "==",
+    "!=",
+    "!",
+    ">",
+    "<",
+    "(",
+    "\\",
+    "\\,",
+    "a=b,",
+    "metadata.name=",
+    "é",
+];
 pub(crate) const CRON_TOKENS: &[&str] = &[
     "*",
     "*/",
@@ -33,11 +49,41 @@ pub(crate) const CRON_TOKENS: &[&str] = &[
     "µs",
     " ",
 ];
-pub(crate) const QUANTITY_TOKENS: &[&str] =
-    &["e", "E", "Ki", "m", "n", "u", "k", ".", "-", "+", "0", "9", "e999999999999", "e-99999", "Ei", "_"];
+pub(crate) const QUANTITY_TOKENS: &[&str] = &[
+    "e",
+    "E",
+    "Ki",
+    "m",
+    "n",
+    "u",
+    "k",
+    ".",
+    "-",
+    "+",
+    "0",
+    "9",
+    "e999999999999",
+    "e-99999",
+    "Ei",
+    "_",
+];
 #[cfg(feature = "server")]
-pub(crate) const IMAGE_TOKENS: &[&str] =
-    &["/", ":", "@", "sha256:", "localhost:5000/", "[::1]:5000/", "..", "__", "-", "_", "A", "docker.io/", "é", "%2f"];
+pub(crate) const IMAGE_TOKENS: &[&str] = &[
+    "/",
+    ":",
+    "@",
+    "sha256:",
+    "localhost:5000/",
+    "[::1]:5000/",
+    "..",
+    "__",
+    "-",
+    "_",
+    "A",
+    "docker.io/",
+    "é",
+    "%2f",
+];
 
 pub(crate) fn selectors(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
@@ -45,9 +91,17 @@ pub(crate) fn selectors(bytes: &[u8]) {
     if let Ok(selector) = LabelSelector::parse(&text) {
         let _ = selector.matches(labels.as_object());
         let printed = selector.to_string();
-        assert_eq!(LabelSelector::parse(&printed).ok().as_ref(), Some(&selector), "{text:?} is printed as {printed:?}");
+        assert_eq!(
+            LabelSelector::parse(&printed).ok().as_ref(),
+            Some(&selector),
+            "{text:?} is printed as {printed:?}"
+        );
     }
-    let object = json!({"metadata": {"name": "x", "namespace": "default"}, "status": {"phase": "Running"}, "spec": {"nodeName": "n"}});
+    let object = json!({
+        "metadata": {"name": "x", "namespace": "default"},
+        "status": {"phase": "Running"},
+        "spec": {"nodeName": "n"},
+    });
     for kind in kinds() {
         if let Ok(selector) = FieldSelector::parse(kind, &text) {
             let _ = selector.matches(kind, &object);
@@ -59,7 +113,10 @@ pub(crate) fn cron(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let first = cron::parse(&text);
     if let Ok(schedule) = &first {
-        assert_eq!(cron::parse(&text).ok().map(|reparsed| format!("{reparsed:?}")), Some(format!("{schedule:?}")));
+        assert_eq!(
+            cron::parse(&text).ok().map(|reparsed| format!("{reparsed:?}")),
+            Some(format!("{schedule:?}"))
+        );
     }
     let _ = cron::find_zone(&text);
 }
@@ -69,9 +126,17 @@ pub(crate) fn quantities(bytes: &[u8]) {
     let canonical = quantity::canonical(&text);
     let parsed = Quantity::parse(&text);
     if let Ok(canonical) = canonical {
-        assert_eq!(quantity::canonical(&canonical).as_deref(), Ok(canonical.as_str()), "the canonical form of {text:?} is not stable");
+        assert_eq!(
+            quantity::canonical(&canonical).as_deref(),
+            Ok(canonical.as_str()),
+            "the canonical form of {text:?} is not stable"
+        );
         if let (Ok(original), Ok(other)) = (parsed, Quantity::parse(&canonical)) {
-            assert_eq!((original.milli(), original.value()), (other.milli(), other.value()), "{text:?} and {canonical:?} differ");
+            assert_eq!(
+                (original.milli(), original.value()),
+                (other.milli(), other.value()),
+                "{text:?} and {canonical:?} differ"
+            );
         }
     }
 }
@@ -91,7 +156,10 @@ pub(crate) fn images(bytes: &[u8]) {
             );
         }
         let name = reference.name();
-        assert!(!name.contains("..") && !name.contains("//"), "{text:?} allows path traversal: {name:?}");
+        assert!(
+            !name.contains("..") && !name.contains("//"),
+            "{text:?} allows path traversal: {name:?}"
+        );
         let _ = reference.is_loopback();
     }
 }

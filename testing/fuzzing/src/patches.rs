@@ -96,13 +96,17 @@ fn process_update(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
 fn check_patch(bytes: &[u8], patch_type: PatchType) {
     let Ok((value, _)) = decode::parse_json(bytes) else { return };
     for (kind, object) in stored_objects() {
-        let Ok(result) = patch::apply(kind.definition, object.clone(), patch_type, value.clone()) else { continue };
+        let Ok(result) = patch::apply(kind.definition, object.clone(), patch_type, value.clone())
+        else {
+            continue;
+        };
         if let Some(result) = process_update(kind, result, object)
             && patch_type == PatchType::StrategicMerge
         {
             let text = result.to_string();
             assert!(
-                !text.contains("\"$patch\"") && !text.contains("\"$setElementOrder/") || may_contain_literal_directive(bytes),
+                !text.contains("\"$patch\"") && !text.contains("\"$setElementOrder/")
+                    || may_contain_literal_directive(bytes),
                 "a directive was stored: {text}"
             );
         }
@@ -136,14 +140,24 @@ pub(crate) fn strategic(bytes: &[u8]) {
 pub(crate) fn apply(bytes: &[u8]) {
     let Ok((value, duplicates)) = decode::parse_json(bytes) else { return };
     let kind = kind_of(&value);
-    let Ok(config) = decode::configuration(kind, value, duplicates, FieldValidation::Warn) else { return };
+    let Ok(config) = decode::configuration(kind, value, duplicates, FieldValidation::Warn) else {
+        return;
+    };
     let author = |manager| Author { manager, subresource: "", time: "2026-01-01T00:00:00Z" };
-    let live = stored_objects().iter().find(|(other, _)| other.kind == kind.kind).map(|(_, object)| object);
+    let live = stored_objects()
+        .iter()
+        .find(|(other, _)| other.kind == kind.kind)
+        .map(|(_, object)| object);
     for live in [None, live] {
-        let Ok(applied) = managed_fields::apply(kind, live, &config.object, &author("a"), true) else { continue };
+        let Ok(applied) = managed_fields::apply(kind, live, &config.object, &author("a"), true)
+        else {
+            continue;
+        };
         let mut object = applied.object.clone();
         applied.write_managed_fields(&mut object, live, &author("a"));
-        if let Ok(reapplied) = managed_fields::apply(kind, Some(&object), &config.object, &author("a"), false) {
+        if let Ok(reapplied) =
+            managed_fields::apply(kind, Some(&object), &config.object, &author("a"), false)
+        {
             let mut second = reapplied.object.clone();
             reapplied.write_managed_fields(&mut second, Some(&object), &author("a"));
             // Invalid objects, such as those with duplicate list keys, need not reach a fixed
@@ -160,11 +174,25 @@ pub(crate) fn apply(bytes: &[u8]) {
 pub(crate) fn field_paths(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes).into_owned();
     let Some(pod) = kinds::by_kind("v1", "Pod") else { return };
-    let Some((_, stored)) = stored_objects().iter().find(|(kind, _)| kind.kind == "Pod") else { return };
+    let Some((_, stored)) = stored_objects().iter().find(|(kind, _)| kind.kind == "Pod") else {
+        return;
+    };
     if let Ok((fields, _)) = decode::parse_json(bytes) {
         let mut live = stored.clone();
-        live["metadata"]["managedFields"] = json!([{"manager": "m", "operation": "Apply", "apiVersion": "v1", "time": "2026-01-01T00:00:00Z", "fieldsType": "FieldsV1", "fieldsV1": fields}]);
-        let config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": {"dnsPolicy": "Default"}});
+        live["metadata"]["managedFields"] = json!([{
+            "manager": "m",
+            "operation": "Apply",
+            "apiVersion": "v1",
+            "time": "2026-01-01T00:00:00Z",
+            "fieldsType": "FieldsV1",
+            "fieldsV1": fields,
+        }]);
+        let config = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "x"},
+            "spec": {"dnsPolicy": "Default"},
+        });
         for manager in ["m", "n"] {
             let author = Author { manager, subresource: "", time: "2026-01-01T00:00:00Z" };
             let _ = managed_fields::apply(pod, Some(&live), &config, &author, true);
@@ -175,7 +203,8 @@ pub(crate) fn field_paths(bytes: &[u8]) {
         }
     }
     let mut object = stored.clone();
-    object["spec"]["containers"][0]["env"] = json!([{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": text}}}]);
+    object["spec"]["containers"][0]["env"] =
+        json!([{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": text}}}]);
     let _ = validation::create(pod, &object);
     for operation in ["test", "add", "remove", "replace", "copy", "move"] {
         let patch = json!([{"op": operation, "path": text, "from": text, "value": 1}]);
@@ -186,10 +215,23 @@ pub(crate) fn field_paths(bytes: &[u8]) {
 pub(crate) fn json_seeds() -> Vec<Vec<u8>> {
     let patches = [
         json!([{"op": "replace", "path": "/spec/parallelism", "value": 3}]),
-        json!([{"op": "add", "path": "/metadata/labels/x~1y", "value": "z"}, {"op": "remove", "path": "/metadata/annotations"}]),
-        json!([{"op": "copy", "from": "/spec/template", "path": "/spec/other"}, {"op": "copy", "from": "/spec", "path": "/spec/again"}]),
-        json!([{"op": "move", "from": "/metadata/labels", "path": "/metadata/annotations"}, {"op": "test", "path": "/kind", "value": "Job"}]),
-        json!([{"op": "add", "path": "/spec/template/spec/containers/-", "value": {"name": "d", "image": "b"}}]),
+        json!([
+            {"op": "add", "path": "/metadata/labels/x~1y", "value": "z"},
+            {"op": "remove", "path": "/metadata/annotations"}
+        ]),
+        json!([
+            {"op": "copy", "from": "/spec/template", "path": "/spec/other"},
+            {"op": "copy", "from": "/spec", "path": "/spec/again"}
+        ]),
+        json!([
+            {"op": "move", "from": "/metadata/labels", "path": "/metadata/annotations"},
+            {"op": "test", "path": "/kind", "value": "Job"}
+        ]),
+        json!([{
+            "op": "add",
+            "path": "/spec/template/spec/containers/-",
+            "value": {"name": "d", "image": "b"},
+        }]),
     ];
     patches.iter().map(|patch| patch.to_string().into_bytes()).collect()
 }
@@ -200,21 +242,57 @@ pub(crate) fn merge_seeds() -> Vec<Vec<u8>> {
         json!({"metadata": {"labels": {"a": null, "b": "c"}, "finalizers": []}}),
         json!({"status": {"conditions": [{"type": "A", "status": "True"}]}}),
     ];
-    patches.iter().map(|patch| patch.to_string().into_bytes()).chain(crate::objects::json_seeds()).collect()
+    patches
+        .iter()
+        .map(|patch| patch.to_string().into_bytes())
+        .chain(crate::objects::json_seeds())
+        .collect()
 }
 
 pub(crate) fn strategic_seeds() -> Vec<Vec<u8>> {
     let patches = [
-        json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": "new"}, {"name": "d", "$patch": "delete"}], "$setElementOrder/containers": [{"name": "c"}]}}}}),
-        json!({"metadata": {"finalizers": ["a/b"], "$deleteFromPrimitiveList/finalizers": ["example.com/f"], "$setElementOrder/finalizers": ["a/b"]}}),
-        json!({"spec": {"volumes": [{"name": "v", "$retainKeys": ["name", "hostPath"], "hostPath": {"path": "/x"}}], "tolerations": [{"$patch": "replace"}]}}),
+        json!({
+            "spec": {
+                "template": {
+                    "spec": {
+                        "containers": [
+                            {"name": "c", "image": "new"},
+                            {"name": "d", "$patch": "delete"}
+                        ],
+                        "$setElementOrder/containers": [{"name": "c"}],
+                    },
+                },
+            },
+        }),
+        json!({
+            "metadata": {
+                "finalizers": ["a/b"],
+                "$deleteFromPrimitiveList/finalizers": ["example.com/f"],
+                "$setElementOrder/finalizers": ["a/b"],
+            },
+        }),
+        json!({
+            "spec": {
+                "volumes": [{
+                    "name": "v",
+                    "$retainKeys": ["name", "hostPath"],
+                    "hostPath": {"path": "/x"},
+                }],
+                "tolerations": [{"$patch": "replace"}],
+            },
+        }),
         json!({"spec": {"$patch": "replace", "containers": [{"name": "z"}]}}),
     ];
     patches.iter().map(|patch| patch.to_string().into_bytes()).chain(merge_seeds()).collect()
 }
 
 pub(crate) fn apply_seeds() -> Vec<Vec<u8>> {
-    let empty = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x", "labels": {}}, "spec": {"nodeSelector": {}, "containers": [{"name": "c", "args": [], "env": []}]}});
+    let empty = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "x", "labels": {}},
+        "spec": {"nodeSelector": {}, "containers": [{"name": "c", "args": [], "env": []}]},
+    });
     let unowned = sample_objects().into_iter().map(|mut object| {
         object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
         object
@@ -224,7 +302,13 @@ pub(crate) fn apply_seeds() -> Vec<Vec<u8>> {
 
 pub(crate) fn field_path_seeds() -> Vec<Vec<u8>> {
     let fields = [
-        json!({"f:metadata": {"f:labels": {".": {}, "f:app": {}}, "f:finalizers": {"v:\"example.com/f\"": {}}}, "f:spec": {"f:containers": {"k:{\"name\":\"c\"}": {".": {}, "f:image": {}}}}}),
+        json!({
+            "f:metadata": {
+                "f:labels": {".": {}, "f:app": {}},
+                "f:finalizers": {"v:\"example.com/f\"": {}},
+            },
+            "f:spec": {"f:containers": {"k:{\"name\":\"c\"}": {".": {}, "f:image": {}}}},
+        }),
         json!({"f:spec": {"i:0": {}, "f:volumes": {"k:{\"name\":\"v\"}": {"f:emptyDir": {}}}}}),
     ];
     let paths = [
@@ -236,5 +320,9 @@ pub(crate) fn field_path_seeds() -> Vec<Vec<u8>> {
         "/metadata/labels/a~1b~0c",
         "/spec/-",
     ];
-    fields.iter().map(|value| value.to_string().into_bytes()).chain(paths.iter().map(|text| text.as_bytes().to_vec())).collect()
+    fields
+        .iter()
+        .map(|value| value.to_string().into_bytes())
+        .chain(paths.iter().map(|text| text.as_bytes().to_vec()))
+        .collect()
 }

@@ -37,12 +37,20 @@ const PARTS: &[Part] = &[
     Part::Body("POST", "/apis/batch/v1/namespaces/default/cronjobs", "application/yaml"),
     Part::Body("POST", "/api/v1/namespaces/default/pods", JSON),
     Part::Body("POST", "/api/v1/namespaces/default/services", JSON),
-    Part::Body("POST", "/apis/batch/v1/namespaces/default/jobs", "application/vnd.kubernetes.protobuf"),
+    Part::Body(
+        "POST",
+        "/apis/batch/v1/namespaces/default/jobs",
+        "application/vnd.kubernetes.protobuf",
+    ),
     Part::Body("POST", "/api/v1/namespaces/default/pods/p/eviction", JSON),
     Part::Body("POST", "/api/v1/namespaces/default/pods/p/binding", JSON),
     Part::Body("POST", "/api/v1/namespaces/default/serviceaccounts/default/token", JSON),
     Part::Body("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", JSON),
-    Part::Body("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", "application/vnd.kubernetes.protobuf"),
+    Part::Body(
+        "POST",
+        "/apis/authorization.k8s.io/v1/subjectaccessreviews",
+        "application/vnd.kubernetes.protobuf",
+    ),
     Part::Body("PUT", JOB, JSON),
     Part::Body("PUT", "/api/v1/namespaces/default/pods/p/status", JSON),
     Part::Body("PUT", "/api/v1/namespaces/default/finalize", JSON),
@@ -81,26 +89,40 @@ thread_local! {
 
 async fn start(directory: &std::path::Path) -> Router {
     let pki = Pki::open(directory).expect("failed to create the PKI");
-    let store = EmbeddedStore::open(&directory.join("store"), EmbeddedOptions::default()).expect("failed to open the store");
+    let store = EmbeddedStore::open(&directory.join("store"), EmbeddedOptions::default())
+        .expect("failed to open the store");
     let options = Options {
         store: store as Arc<dyn piecework_store::Store>,
         advertise: "127.0.0.1:6443".into(),
-        kubelet_client: pki.client_config("system:apiserver", &["system:masters"]).expect("failed to issue a client certificate"),
+        kubelet_client: pki
+            .client_config("system:apiserver", &["system:masters"])
+            .expect("failed to issue a client certificate"),
         token_key: pki.token_key().expect("failed to create the token key"),
     };
-    let router = ApiServer::new(options).await.expect("failed to start the API server").in_process(Identity::new("admin", &["system:masters"]));
+    let router = ApiServer::new(options)
+        .await
+        .expect("failed to start the API server")
+        .in_process(Identity::new("admin", &["system:masters"]));
     for (collection, name, kind) in [
         ("/api/v1/namespaces/default/pods", "p", "Pod"),
         ("/apis/batch/v1/namespaces/default/jobs", "j", "Job"),
         ("/api/v1/nodes", "n", "Node"),
     ] {
-        let mut object = objects::sample_objects().into_iter().find(|object| object["kind"] == kind).unwrap_or_default();
+        let mut object = objects::sample_objects()
+            .into_iter()
+            .find(|object| object["kind"] == kind)
+            .unwrap_or_default();
         object["metadata"] = json!({"name": name});
         if kind != "Node" {
-            let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "busybox"}]});
+            let spec = json!({
+                "restartPolicy": "Never",
+                "containers": [{"name": "c", "image": "busybox"}],
+            });
             object["spec"] = if kind == "Pod" { spec } else { json!({"template": {"spec": spec}}) };
         }
-        let request = Request::post(collection).body(Body::from(object.to_string())).expect("failed to build the request");
+        let request = Request::post(collection)
+            .body(Body::from(object.to_string()))
+            .expect("failed to build the request");
         let code = router.clone().oneshot(request).await.map(|response| response.status().as_u16());
         assert_eq!(code, Ok(201), "{object}");
     }
@@ -108,7 +130,10 @@ async fn start(directory: &std::path::Path) -> Router {
 }
 
 fn server() -> Server {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("failed to build the tokio runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("failed to build the tokio runtime");
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let router = runtime.block_on(start(directory.path()));
     // From here on requests wait only for timers, which a paused clock fires immediately.
@@ -127,8 +152,14 @@ fn build_request(part: &Part, bytes: &[u8]) -> Option<Request<Body>> {
             .body(Body::from(bytes.to_vec()))
             .ok(),
         Part::Query(path) => Request::get(format!("{path}?{text}")).body(Body::empty()).ok(),
-        Part::Path(method) => Request::builder().method(*method).uri(format!("/{text}?dryRun=All")).body(Body::empty()).ok(),
-        Part::Header(name, path) => Request::get(*path).header(*name, bytes).body(Body::empty()).ok(),
+        Part::Path(method) => Request::builder()
+            .method(*method)
+            .uri(format!("/{text}?dryRun=All"))
+            .body(Body::empty())
+            .ok(),
+        Part::Header(name, path) => {
+            Request::get(*path).header(*name, bytes).body(Body::empty()).ok()
+        }
     }
 }
 
@@ -147,14 +178,18 @@ pub(crate) fn run(input: &[u8]) {
             let body = if code < 500 {
                 Vec::new()
             } else {
-                axum::body::to_bytes(response.into_body(), 1 << 20).await.map(|bytes| bytes.to_vec()).unwrap_or_default()
+                axum::body::to_bytes(response.into_body(), 1 << 20)
+                    .await
+                    .map(|bytes| bytes.to_vec())
+                    .unwrap_or_default()
             };
             (code, String::from_utf8_lossy(&body).into_owned())
         });
         // The Kubernetes API requires a 5xx for a resourceVersion on create and for one from the
         // future.
-        let is_expected =
-            body.contains("resourceVersion should not be set on objects to be created") || body.contains("Too large resource version");
+        let is_expected = body
+            .contains("resourceVersion should not be set on objects to be created")
+            || body.contains("Too large resource version");
         assert!(code < 500 || is_expected, "{request_line}: {code} {body}");
     });
 }
@@ -165,10 +200,19 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         let bodies: Vec<Vec<u8>> = match part {
             Part::Body(_, _, "application/vnd.kubernetes.protobuf") => objects::protobuf_seeds(),
             Part::Body("PATCH", _, "application/json-patch+json") => crate::patches::json_seeds(),
-            Part::Body("PATCH", _, "application/apply-patch+yaml") => crate::patches::apply_seeds().into_iter().take(3).collect(),
-            Part::Body("PATCH", ..) => crate::patches::strategic_seeds().into_iter().take(6).collect(),
+            Part::Body(
+                "PATCH",
+                _,
+                "application/apply-patch+yaml"
+            ) => crate::patches::apply_seeds().into_iter().take(3).collect(),
+            Part::Body(
+                "PATCH",
+                ..
+            ) => crate::patches::strategic_seeds().into_iter().take(6).collect(),
             Part::Body("DELETE", ..) => {
-                vec![br#"{"gracePeriodSeconds":1,"propagationPolicy":"Orphan","preconditions":{"uid":"u"},"dryRun":["All"]}"#.to_vec()]
+                vec![
+                    br#"{"gracePeriodSeconds":1,"propagationPolicy":"Orphan","preconditions":{"uid":"u"},"dryRun":["All"]}"#.to_vec()
+                ]
             }
             Part::Body(_, path, _) if path.ends_with("eviction") => {
                 vec![br#"{"metadata":{"name":"p"},"deleteOptions":{"dryRun":["All"]}}"#.to_vec()]
@@ -176,9 +220,13 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             Part::Body(_, path, _) if path.ends_with("binding") => {
                 vec![br#"{"metadata":{"name":"p"},"target":{"kind":"Node","name":"n"}}"#.to_vec()]
             }
-            Part::Body(_, path, _) if path.ends_with("token") => vec![br#"{"spec":{"audiences":["a"],"expirationSeconds":600}}"#.to_vec()],
+            Part::Body(_, path, _) if path.ends_with("token") => vec![
+                br#"{"spec":{"audiences":["a"],"expirationSeconds":600}}"#.to_vec()
+            ],
             Part::Body(_, path, _) if path.ends_with("reviews") => {
-                vec![br#"{"spec":{"user":"u","resourceAttributes":{"verb":"get","resource":"pods"}}}"#.to_vec()]
+                vec![
+                    br#"{"spec":{"user":"u","resourceAttributes":{"verb":"get","resource":"pods"}}}"#.to_vec()
+                ]
             }
             Part::Body(..) => objects::json_seeds().into_iter().take(3).collect(),
             Part::Query(_) => [
@@ -211,7 +259,11 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             .iter()
             .map(|text| text.as_bytes().to_vec())
             .collect(),
-            Part::Header(..) => vec![b"Bearer a.b.c".to_vec(), b"\"abc\"".to_vec(), b"application/json; charset=utf-8".to_vec()],
+            Part::Header(..) => vec![
+                b"Bearer a.b.c".to_vec(),
+                b"\"abc\"".to_vec(),
+                b"application/json; charset=utf-8".to_vec()
+            ],
         };
         let number = u8::try_from(number).unwrap_or_default();
         seeds.extend(bodies.into_iter().map(|body| [&[number][..], &body].concat()));

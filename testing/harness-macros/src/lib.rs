@@ -10,9 +10,14 @@ use syn::{Expr, ItemFn, Token, parse_macro_input, parse_quote, punctuated::Punct
 /// attribute below this one selects another.
 #[proc_macro_attribute]
 pub fn host_test(arguments: TokenStream, item: TokenStream) -> TokenStream {
-    let requirements = parse_macro_input!(arguments with Punctuated::<Expr, Token![,]>::parse_terminated).into_iter();
+    let requirements =
+        parse_macro_input!(arguments with Punctuated::<Expr, Token![,]>::parse_terminated)
+            .into_iter();
     let mut function = parse_macro_input!(item as ItemFn);
-    let selects_runtime = function.attrs.iter().any(|attribute| attribute.path().segments.iter().any(|segment| segment.ident == "tokio"));
+    let selects_runtime = function
+        .attrs
+        .iter()
+        .any(|attribute| attribute.path().segments.iter().any(|segment| segment.ident == "tokio"));
     if function.sig.asyncness.is_some() && !selects_runtime {
         function.attrs.push(parse_quote!(#[tokio::main(flavor = "current_thread")]));
     }

@@ -54,7 +54,8 @@ impl Registration {
 /// Runs the [`host_test`]s that the command line selects, then exits the process.
 pub fn main() {
     let mut arguments = Arguments::from_args();
-    arguments.test_threads = arguments.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
+    arguments.test_threads =
+        arguments.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
     run(&arguments);
 }
 
@@ -64,7 +65,8 @@ pub fn run_serially() {
 }
 
 fn run(arguments: &Arguments) {
-    let mut trials: Vec<_> = inventory::iter::<Registration>().map(Registration::to_trial).collect();
+    let mut trials: Vec<_> =
+        inventory::iter::<Registration>().map(Registration::to_trial).collect();
     trials.sort_by(|left, right| left.name().cmp(right.name()));
     libtest_mimic::run(arguments, trials).exit();
 }
@@ -78,10 +80,15 @@ pub fn guard(trial: Trial, requirements: &[Requirement]) -> Trial {
     if missing.is_empty() {
         return trial;
     }
-    let reason = format!("requires {}", missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and "));
+    let reason = format!(
+        "requires {}",
+        missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
+    );
     let in_ci = env::var_os("CI").is_some_and(|value| !value.is_empty());
     if in_ci && missing.iter().any(|requirement| requirement.is_mandatory_in_ci()) {
-        return Trial::test(trial.name(), move || Err(format!("{reason}; CI must run `make test` as root").into()));
+        return Trial::test(trial.name(), move || {
+            Err(format!("{reason}; CI must run `make test` as root").into())
+        });
     }
     eprintln!("skipping {}: {reason}", trial.name());
     trial.with_ignored_flag(true)

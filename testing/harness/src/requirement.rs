@@ -25,9 +25,8 @@ impl Requirement {
         match self {
             Self::Root => nix::unistd::geteuid().is_root() && has_cap_sys_admin(),
             // Joining an absolute path replaces the directory.
-            Self::Program(name) => {
-                env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|directory| directory.join(name).is_file())
-            }
+            Self::Program(name) => env::split_paths(&env::var_os("PATH").unwrap_or_default())
+                .any(|directory| directory.join(name).is_file()),
             Self::KernelFile(path) => Path::new(path).exists(),
             Self::Feature(_, probe) => probe(),
         }
@@ -52,6 +51,8 @@ impl fmt::Display for Requirement {
 fn has_cap_sys_admin() -> bool {
     const CAP_SYS_ADMIN: u64 = 1 << 21;
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    let effective = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
     effective.is_some_and(|set| set & CAP_SYS_ADMIN != 0)
 }

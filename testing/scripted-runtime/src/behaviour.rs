@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-
 use piecework_runtime::Exit;
 
 /// How a scripted container exits.
@@ -82,7 +81,11 @@ impl Behaviour {
 
     /// Runs until the test or a signal stops it.
     pub fn run_forever() -> Self {
-        Behaviour { end: None, on_kill: Duration::ZERO, on_term: Some((Duration::ZERO, Outcome::Signal(libc::SIGTERM))) }
+        Behaviour {
+            end: None,
+            on_kill: Duration::ZERO,
+            on_term: Some((Duration::ZERO, Outcome::Signal(libc::SIGTERM))),
+        }
     }
 
     /// Sets the delay and outcome after SIGTERM.

@@ -2,10 +2,11 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-use tokio::sync::oneshot;
-
 use piecework_runtime::{Error, ExecSpec, Input, Output, Process, Terminal};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
+    sync::oneshot,
+};
 
 /// The buffer size of each stream.
 const STREAM_BYTES: usize = 4096;
@@ -45,14 +46,23 @@ pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
                 let _ = exit.send(code);
             })
         }
-        _ => return Err(Error::Failed(format!("exec: {:?}: executable file not found in $PATH", args.first().unwrap_or(&"")))),
+        _ => {
+            return Err(Error::Failed(format!(
+                "exec: {:?}: executable file not found in $PATH",
+                args.first().unwrap_or(&"")
+            )));
+        }
     };
     Ok(Process {
         stdin: spec.stdin.then(|| Box::new(stdin) as Input),
         stdout: Some(Box::new(stdout)),
         stderr: (!spec.tty).then(|| Box::new(stderr) as Output),
         terminal: spec.tty.then(|| Box::new(sizes) as Box<dyn Terminal>),
-        exit: Box::pin(async move { exited.await.map_err(|_| Error::Failed("the scripted command was dropped without an exit code".into())) }),
+        exit: Box::pin(async move {
+            exited.await.map_err(|_| {
+                Error::Failed("the scripted command was dropped without an exit code".into())
+            })
+        }),
     })
 }
 
@@ -67,7 +77,10 @@ pub(super) fn echo() -> DuplexStream {
     client
 }
 
-async fn copy(mut from: impl tokio::io::AsyncRead + Unpin, to: &mut (impl tokio::io::AsyncWrite + Unpin)) {
+async fn copy(
+    mut from: impl tokio::io::AsyncRead + Unpin,
+    to: &mut (impl tokio::io::AsyncWrite + Unpin),
+) {
     let mut buffer = [0; STREAM_BYTES];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         if to.write_all(&buffer[..count]).await.is_err() {

@@ -25,12 +25,13 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
+use piecework_runtime::{
+    ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process,
+    Runtime, SandboxSpec, SandboxStatus,
+};
 use tokio::{sync::watch, time::Instant};
 
 pub use self::behaviour::{Behaviour, Outcome};
-use piecework_runtime::{
-    ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus,
-};
 
 /// The first two octets of Pod IPs. The last two are a sandbox counter.
 const ADDRESS_PREFIX: &str = "10.254";
@@ -94,7 +95,8 @@ impl ScriptedRuntime {
     }
 
     fn now(&self) -> Timestamp {
-        let elapsed = SignedDuration::try_from(self.started.elapsed()).unwrap_or(SignedDuration::ZERO);
+        let elapsed =
+            SignedDuration::try_from(self.started.elapsed()).unwrap_or(SignedDuration::ZERO);
         self.epoch.checked_add(elapsed).unwrap_or(Timestamp::MAX)
     }
 
@@ -135,7 +137,10 @@ impl ScriptedRuntime {
     pub fn running(&self) -> Vec<String> {
         let host = self.host();
         let containers = host.sandboxes.values().flat_map(|sandbox| &sandbox.containers);
-        containers.filter(|(_, container)| container.is_running()).map(|(id, _)| id.clone()).collect()
+        containers
+            .filter(|(_, container)| container.is_running())
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     /// Returns the IDs of all containers ever started, in start order.
@@ -216,7 +221,11 @@ impl Sandbox {
             id: self.spec.id.clone(),
             ip: self.ip.clone(),
             created_at: self.created_at,
-            containers: self.containers.iter().map(|(id, container)| (id.clone(), container.status())).collect(),
+            containers: self
+                .containers
+                .iter()
+                .map(|(id, container)| (id.clone(), container.status()))
+                .collect(),
         }
     }
 }
@@ -234,8 +243,11 @@ impl Runtime for ScriptedRuntime {
             return Ok(sandbox.status());
         }
         host.addresses += u32::from(spec.own_network);
-        let ip = spec.own_network.then(|| format!("{ADDRESS_PREFIX}.{}.{}", host.addresses >> 8 & 0xff, host.addresses & 0xff));
-        let sandbox = Sandbox { spec: spec.clone(), ip, created_at: now, containers: BTreeMap::new() };
+        let ip = spec.own_network.then(|| {
+            format!("{ADDRESS_PREFIX}.{}.{}", host.addresses >> 8 & 0xff, host.addresses & 0xff)
+        });
+        let sandbox =
+            Sandbox { spec: spec.clone(), ip, created_at: now, containers: BTreeMap::new() };
         let status = sandbox.status();
         host.sandboxes.insert(spec.id.clone(), sandbox);
         Ok(status)
@@ -255,21 +267,35 @@ impl Runtime for ScriptedRuntime {
         let mut guard = self.host();
         let host = &mut *guard;
         let behaviour = host.behaviour(spec);
-        let sandbox = host.sandboxes.get_mut(&spec.sandbox).ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
+        let sandbox = host
+            .sandboxes
+            .get_mut(&spec.sandbox)
+            .ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         if let Some(container) = sandbox.containers.get(&spec.id) {
             return Ok(container.status());
         }
-        if let Some(times) = host.pending_start_failures.get_mut(&spec.image).filter(|times| **times > 0) {
+        if let Some(times) =
+            host.pending_start_failures.get_mut(&spec.image).filter(|times| **times > 0)
+        {
             *times -= 1;
             return Err(Error::Failed(format!("scripted start failure for image {}", spec.image)));
         }
         let state = match &behaviour.end {
-            Some((after, Outcome::StartError(text))) if after.is_zero() => ContainerState::Exited(Exit::start_error(text.clone(), now)),
-            Some((after, outcome)) if after.is_zero() => ContainerState::Exited(outcome.to_exit(Some(now), now)),
+            Some((after, Outcome::StartError(text))) if after.is_zero() => {
+                ContainerState::Exited(Exit::start_error(text.clone(), now))
+            }
+            Some((after, outcome)) if after.is_zero() => {
+                ContainerState::Exited(outcome.to_exit(Some(now), now))
+            }
             _ => ContainerState::Running { started_at: now },
         };
         let timer = behaviour.end.clone().filter(|(after, _)| !after.is_zero());
-        let container = Container { spec: spec.clone(), behaviour, state: watch::Sender::new(state), signals: watch::Sender::new(0) };
+        let container = Container {
+            spec: spec.clone(),
+            behaviour,
+            state: watch::Sender::new(state),
+            signals: watch::Sender::new(0),
+        };
         let status = container.status();
         sandbox.containers.insert(spec.id.clone(), container);
         if !host.skip_start_history {
@@ -335,7 +361,9 @@ impl Runtime for ScriptedRuntime {
         match (self.host().sandboxes.contains_key(sandbox), port) {
             (false, _) => Err(Error::NotFound(sandbox.to_owned())),
             (true, ECHO_PORT) => Ok(Box::new(exec::echo())),
-            (true, _) => Err(Error::Failed(format!("connect to port {port} in the Pod: connection refused"))),
+            (true, _) => {
+                Err(Error::Failed(format!("connect to port {port} in the Pod: connection refused")))
+            }
         }
     }
 

@@ -45,7 +45,10 @@ async fn container_starts_once_and_exits_on_time() {
     assert_eq!(restarted.starts(), ["a"]);
     let exit = restarted.wait_container("a").await.unwrap();
     assert_eq!((exit.exit_code, exit.finished_at.as_second()), (3, 30));
-    assert_eq!(restarted.list().await.unwrap()[0].containers["a"].state, ContainerState::Exited(exit));
+    assert_eq!(
+        restarted.list().await.unwrap()[0].containers["a"].state,
+        ContainerState::Exited(exit)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,14 +56,20 @@ async fn handles_signals_start_failures_and_lost_containers() {
     let runtime = runtime_with_sandbox().await;
     runtime.script("runs", Behaviour::run_forever());
     runtime.script("stubborn", Behaviour::run_forever().ignores_term());
-    runtime.script("broken", Behaviour::exit_after(Duration::ZERO, Outcome::StartError("exec: no".into())));
+    runtime.script(
+        "broken",
+        Behaviour::exit_after(Duration::ZERO, Outcome::StartError("exec: no".into())),
+    );
     runtime.fail_next_starts("runs", 1);
     assert!(runtime.start_container(&container("a", "runs")).await.is_err());
     runtime.start_container(&container("a", "runs")).await.unwrap();
     runtime.start_container(&container("b", "stubborn")).await.unwrap();
     runtime.start_container(&container("d", "runs")).await.unwrap();
     let broken = runtime.start_container(&container("c", "broken")).await.unwrap();
-    assert!(matches!(broken.state, ContainerState::Exited(exit) if exit.start_error.is_some() && exit.exit_code == 128));
+    assert!(matches!(
+        broken.state,
+        ContainerState::Exited(exit) if exit.start_error.is_some() && exit.exit_code == 128
+    ));
     for id in ["a", "b"] {
         runtime.signal_container(id, libc::SIGTERM).await.unwrap();
     }
@@ -88,5 +97,8 @@ async fn removing_sandbox_kills_containers_and_wakes_waiters() {
     runtime.remove_sandbox("p").await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap().signal, Some(libc::SIGKILL));
     assert_eq!(runtime.list().await.unwrap(), []);
-    assert!(matches!(runtime.start_container(&container("a", "any")).await, Err(Error::NotFound(_))));
+    assert!(matches!(
+        runtime.start_container(&container("a", "any")).await,
+        Err(Error::NotFound(_))
+    ));
 }

@@ -44,7 +44,8 @@ impl SimulatedClock {
 
 impl Clock for SimulatedClock {
     fn now(&self) -> Timestamp {
-        let elapsed = SignedDuration::try_from(self.started.elapsed()).unwrap_or(SignedDuration::ZERO);
+        let elapsed =
+            SignedDuration::try_from(self.started.elapsed()).unwrap_or(SignedDuration::ZERO);
         let offset = SignedDuration::from_secs(self.offset_seconds.load(Ordering::Relaxed));
         Self::epoch().checked_add(elapsed + offset).unwrap_or(Timestamp::MAX)
     }

@@ -53,7 +53,9 @@ impl Component {
     /// Returns the component that a client name belongs to.
     pub fn from_client(client: &str) -> Component {
         let position_in = |names: &[&str]| names.iter().position(|name| *name == client);
-        position_in(&NODES).map(Component::Agent).unwrap_or(Component::Controllers(position_in(&CONTROLLERS).unwrap_or(0)))
+        position_in(&NODES)
+            .map(Component::Agent)
+            .unwrap_or(Component::Controllers(position_in(&CONTROLLERS).unwrap_or(0)))
     }
 }
 
@@ -105,12 +107,20 @@ fn error_message(error: impl Display) -> String {
 
 fn describe_panic(error: JoinError) -> String {
     let payload = error.into_panic();
-    let message = payload.downcast_ref::<String>().cloned().or_else(|| payload.downcast_ref::<&str>().map(|text| (*text).to_owned()));
+    let message = payload
+        .downcast_ref::<String>()
+        .cloned()
+        .or_else(|| payload.downcast_ref::<&str>().map(|text| (*text).to_owned()));
     format!("a component panicked: {}", message.unwrap_or_default())
 }
 
 impl SimulatedCluster {
-    pub fn new(seed: u64, fixture: Arc<Fixture>, network: Arc<Network>, clock: SimulatedClock) -> Result<Self, String> {
+    pub fn new(
+        seed: u64,
+        fixture: Arc<Fixture>,
+        network: Arc<Network>,
+        clock: SimulatedClock,
+    ) -> Result<Self, String> {
         let mut random = Random::new(seed, "house", 0);
         // A short history makes watches expire after a disconnection.
         let history_changes = random.pick(&[40, 400, 100_000]);
@@ -122,7 +132,18 @@ impl SimulatedCluster {
         };
         let nodes = (0..nodes).map(|index| node(index, &mut random)).collect();
         let controllers = (0..random.pick(&[1, 1, 2])).map(|_| None).collect();
-        Ok(SimulatedCluster { seed, fixture, network, clock, disk: Disk::new().map_err(error_message)?, store: None, controllers, nodes, history_changes, controller_starts: 0 })
+        Ok(SimulatedCluster {
+            seed,
+            fixture,
+            network,
+            clock,
+            disk: Disk::new().map_err(error_message)?,
+            store: None,
+            controllers,
+            nodes,
+            history_changes,
+            controller_starts: 0,
+        })
     }
 
     /// Returns the numbers of nodes and controller instances.
@@ -137,7 +158,10 @@ impl SimulatedCluster {
     /// Returns all components except the server.
     fn client_components(&self) -> Vec<Component> {
         let (nodes, controllers) = self.size();
-        (0..controllers).map(Component::Controllers).chain((0..nodes).map(Component::Agent)).collect()
+        (0..controllers)
+            .map(Component::Controllers)
+            .chain((0..nodes).map(Component::Agent))
+            .collect()
     }
 
     /// Returns all components in start order.
@@ -173,8 +197,11 @@ impl SimulatedCluster {
             token_key: self.fixture.token_key.clone(),
         };
         let clock = self.clock.clone();
-        let identifiers = Random::new(self.seed, "identifiers", u64::from(self.disk.generation())).next();
-        let server = ApiServer::with_seed(options, Arc::new(move || clock.now()), identifiers).await.map_err(error_message)?;
+        let identifiers =
+            Random::new(self.seed, "identifiers", u64::from(self.disk.generation())).next();
+        let server = ApiServer::with_seed(options, Arc::new(move || clock.now()), identifiers)
+            .await
+            .map_err(error_message)?;
         server.publish_root_ca(&self.fixture.ca_pem).await.map_err(error_message)?;
         self.network.serve(server);
         Ok(())
@@ -206,18 +233,27 @@ impl SimulatedCluster {
 
     fn start_controllers(&mut self, index: usize) {
         let is_single_instance = self.controllers.len() == 1;
-        let Some(slot) = self.controllers.get_mut(index).filter(|slot| slot.is_none()) else { return };
+        let Some(slot) = self.controllers.get_mut(index).filter(|slot| slot.is_none()) else {
+            return;
+        };
         let (client, link) = self.network.client(CONTROLLERS[index], true);
         let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
         self.controller_starts += 1;
         let identity = format!("{}-{}", CONTROLLERS[index], self.controller_starts);
-        let options = ControllerOptions { local_zone: jiff::tz::TimeZone::UTC, ..ControllerOptions::default() };
+        let options = ControllerOptions {
+            local_zone: jiff::tz::TimeZone::UTC,
+            ..ControllerOptions::default()
+        };
         let task = tokio::spawn(async move {
             if is_single_instance {
                 piecework_controllers::run(client, clock, options).await;
             } else {
-                let elector =
-                    piecework_controllers::candidate(&client, &piecework_controllers::Scope::Everything, Arc::clone(&clock), identity);
+                let elector = piecework_controllers::candidate(
+                    &client,
+                    &piecework_controllers::Scope::Everything,
+                    Arc::clone(&clock),
+                    identity,
+                );
                 piecework_controllers::run_elected(&elector, client, clock, options).await;
             }
         });
@@ -225,7 +261,9 @@ impl SimulatedCluster {
     }
 
     fn start_agent(&mut self, index: usize) {
-        let Some(node) = self.nodes.get_mut(index).filter(|node| node.agent.is_none()) else { return };
+        let Some(node) = self.nodes.get_mut(index).filter(|node| node.agent.is_none()) else {
+            return;
+        };
         let name = NODES[index];
         let (client, link) = self.network.client(name, true);
         let options = NodeOptions {
@@ -241,7 +279,14 @@ impl SimulatedCluster {
         };
         let (stop, stopped) = watch::channel(false);
         let runtime: Arc<SimulatedHost> = Arc::clone(&node.host);
-        let run = piecework_node::run(options, client, runtime, self.fixture.images.clone(), Arc::new(self.clock.clone()), stopped);
+        let run = piecework_node::run(
+            options,
+            client,
+            runtime,
+            self.fixture.images.clone(),
+            Arc::new(self.clock.clone()),
+            stopped,
+        );
         node.agent = Some(RunningComponent { link, task: tokio::spawn(run), _stop: Some(stop) });
     }
 
@@ -252,14 +297,18 @@ impl SimulatedCluster {
     /// Fails if it had already exited or panicked, or on an I/O error.
     pub async fn crash(&mut self, component: Component) -> Result<(), String> {
         match component {
-            Component::Controllers(index) => match self.controllers.get_mut(index).and_then(Option::take) {
-                Some(running) => running.crash().await,
-                None => Ok(()),
-            },
-            Component::Agent(index) => match self.nodes.get_mut(index).and_then(|node| node.agent.take()) {
-                Some(running) => running.crash().await,
-                None => Ok(()),
-            },
+            Component::Controllers(index) => {
+                match self.controllers.get_mut(index).and_then(Option::take) {
+                    Some(running) => running.crash().await,
+                    None => Ok(()),
+                }
+            }
+            Component::Agent(index) => {
+                match self.nodes.get_mut(index).and_then(|node| node.agent.take()) {
+                    Some(running) => running.crash().await,
+                    None => Ok(()),
+                }
+            }
             Component::Server => self.crash_server(),
         }
     }
@@ -279,8 +328,13 @@ impl SimulatedCluster {
     pub async fn check_alive(&mut self) -> Result<(), String> {
         for component in self.client_components() {
             let has_exited = match component {
-                Component::Controllers(index) => self.controllers[index].as_ref().is_some_and(|running| running.task.is_finished()),
-                Component::Agent(index) => self.nodes[index].agent.as_ref().is_some_and(|running| running.task.is_finished()),
+                Component::Controllers(index) => self.controllers[index]
+                    .as_ref()
+                    .is_some_and(|running| running.task.is_finished()),
+                Component::Agent(index) => self.nodes[index]
+                    .agent
+                    .as_ref()
+                    .is_some_and(|running| running.task.is_finished()),
                 Component::Server => false,
             };
             if has_exited {

@@ -30,7 +30,10 @@ impl Disk {
     pub fn new() -> io::Result<Self> {
         let tmpfs = Path::new("/dev/shm");
         let parent = if tmpfs.is_dir() { tmpfs.to_path_buf() } else { std::env::temp_dir() };
-        Ok(Disk { directory: tempfile::Builder::new().prefix("piecework-sim-").tempdir_in(parent)?, generation: 0 })
+        Ok(Disk {
+            directory: tempfile::Builder::new().prefix("piecework-sim-").tempdir_in(parent)?,
+            generation: 0,
+        })
     }
 
     /// Returns a path for files that survive crashes.

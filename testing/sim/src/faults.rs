@@ -4,7 +4,11 @@
 //! disable it. Only behaviour that a real API server can show is injected: for example, a create
 //! never gets a spurious 409 and a consistent list is never stale.
 
-use std::{collections::BTreeMap, collections::BTreeSet, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use crate::{cluster::Component, random::Random};
 
@@ -70,9 +74,28 @@ const UPDATE: &[FaultKind] = &[
     FaultKind::TooManyRequests,
     FaultKind::ServerError,
 ];
-const READ: &[FaultKind] = &[FaultKind::LoseRequest, FaultKind::DelayRequest, FaultKind::DelayResponse, FaultKind::TooManyRequests, FaultKind::ServerError];
-const LIST: &[FaultKind] = &[FaultKind::LoseRequest, FaultKind::DelayRequest, FaultKind::StaleList, FaultKind::TooManyRequests, FaultKind::ServerError];
-const WATCH: &[FaultKind] = &[FaultKind::LoseRequest, FaultKind::DelayRequest, FaultKind::CutWatch, FaultKind::CutWatch, FaultKind::Gone, FaultKind::TooManyRequests];
+const READ: &[FaultKind] = &[
+    FaultKind::LoseRequest,
+    FaultKind::DelayRequest,
+    FaultKind::DelayResponse,
+    FaultKind::TooManyRequests,
+    FaultKind::ServerError,
+];
+const LIST: &[FaultKind] = &[
+    FaultKind::LoseRequest,
+    FaultKind::DelayRequest,
+    FaultKind::StaleList,
+    FaultKind::TooManyRequests,
+    FaultKind::ServerError,
+];
+const WATCH: &[FaultKind] = &[
+    FaultKind::LoseRequest,
+    FaultKind::DelayRequest,
+    FaultKind::CutWatch,
+    FaultKind::CutWatch,
+    FaultKind::Gone,
+    FaultKind::TooManyRequests,
+];
 
 /// The kind of a request, which determines the faults that apply to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,7 +161,11 @@ impl Faults {
         let mut random = Random::new(seed, "faults", 0);
         let per_thousand = random.pick(&[0, 20, 50, 100, 200, 300]);
         let share = random.pick(&[250, 500, 1000]);
-        let kinds = [WRITE, UPDATE, LIST, WATCH].concat().into_iter().filter(|_| random.chance(share)).collect();
+        let kinds = [WRITE, UPDATE, LIST, WATCH]
+            .concat()
+            .into_iter()
+            .filter(|_| random.chance(share))
+            .collect();
         let crashes_per_thousand = random.pick(&[0, 0, 2, 6, 20]);
         // Without latency, all effects of an event happen in one instant and no crash can
         // interleave.
@@ -168,7 +195,12 @@ impl Faults {
 
     /// Draws the fault for a client's next request, and returns it with a generator for its
     /// parameters.
-    pub fn draw(&mut self, client: &'static str, request_kind: RequestKind, description: &str) -> (Option<FaultKind>, Random) {
+    pub fn draw(
+        &mut self,
+        client: &'static str,
+        request_kind: RequestKind,
+        description: &str,
+    ) -> (Option<FaultKind>, Random) {
         let number = self.request_counts.entry(client).or_insert(0);
         *number += 1;
         let number = *number;
@@ -178,7 +210,11 @@ impl Faults {
         }
         let id = format!("{client}#{number}");
         if random.chance(self.crashes_per_thousand) {
-            let client_crash = if matches!(Component::from_client(client), Component::Agent(_)) { FaultKind::CrashAgent } else { FaultKind::CrashControllers };
+            let client_crash = if matches!(Component::from_client(client), Component::Agent(_)) {
+                FaultKind::CrashAgent
+            } else {
+                FaultKind::CrashControllers
+            };
             let kind = random.pick(&[client_crash, client_crash, FaultKind::CrashServer]);
             return (self.inject(id, kind, description).then_some(kind), random);
         }

@@ -36,13 +36,16 @@ impl Fixture {
         piecework_images::write_empty_layout(&layout).map_err(error_message)?;
         let images = ImageStore::open(&directory.path().join("images")).map_err(error_message)?;
         // The import uses a blocking thread, so keep it out of the simulation's runtime.
-        let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(error_message)?;
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().build().map_err(error_message)?;
         runtime.block_on(images.import(&layout, Some(IMAGE))).map_err(error_message)?;
         Ok(Fixture {
             images,
             token_key: pki.token_key().map_err(error_message)?,
             ca_pem: pki.ca_pem.clone(),
-            kubelet_client: pki.client_config("system:piecework:apiserver", &["system:masters"]).map_err(error_message)?,
+            kubelet_client: pki
+                .client_config("system:piecework:apiserver", &["system:masters"])
+                .map_err(error_message)?,
             agent: pki.server_config(&["127.0.0.1".into()]).map_err(error_message)?,
             _directory: directory,
         })

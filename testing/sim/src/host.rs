@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use piecework_runtime::{ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus};
+use piecework_runtime::{
+    ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec,
+    SandboxStatus,
+};
 use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
 
 use crate::{clock::SimulatedClock, random::Random};
@@ -53,7 +56,10 @@ impl SimulatedHost {
 
     /// Sets the script for containers with this name.
     pub fn script(&self, container: &str, script: Script) {
-        self.scripts.lock().unwrap_or_else(PoisonError::into_inner).insert(container.to_owned(), (script, 0));
+        self.scripts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(container.to_owned(), (script, 0));
     }
 
     /// Returns the behaviour of the next container with this name, and a generator for its start

@@ -16,7 +16,12 @@ impl Journal {
 
     pub fn record(&self, clock: &SimulatedClock, line: impl FnOnce() -> String) {
         let elapsed = clock.elapsed();
-        self.lines().push(format!("{:>5}.{:03} {}", elapsed.as_secs(), elapsed.subsec_millis(), line()));
+        self.lines().push(format!(
+            "{:>5}.{:03} {}",
+            elapsed.as_secs(),
+            elapsed.subsec_millis(),
+            line()
+        ));
     }
 
     /// Appends a line without a timestamp.

@@ -31,7 +31,6 @@ use fixture::Fixture;
 use futures::FutureExt;
 use journal::Journal;
 use simulation::Simulation;
-
 pub use simulation::{QUIET_PERIOD, SETTLE_TIMEOUT};
 
 /// The result of one simulation.
@@ -53,7 +52,12 @@ fn runtime() -> tokio::runtime::Runtime {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     // No work should run on other threads. If any does, its results are picked up only when the
     // runtime is otherwise idle.
-    let runtime = runtime.enable_all().start_paused(true).max_blocking_threads(1).global_queue_interval(u32::MAX).build();
+    let runtime = runtime
+        .enable_all()
+        .start_paused(true)
+        .max_blocking_threads(1)
+        .global_queue_interval(u32::MAX)
+        .build();
     runtime.expect("failed to build the tokio runtime")
 }
 
@@ -62,18 +66,31 @@ fn runtime() -> tokio::runtime::Runtime {
 /// # Panics
 ///
 /// Panics if the tokio runtime cannot be built.
-pub fn simulate(fixture: &Arc<Fixture>, seed: u64, allowed: Option<Arc<BTreeSet<String>>>) -> Report {
+pub fn simulate(
+    fixture: &Arc<Fixture>,
+    seed: u64,
+    allowed: Option<Arc<BTreeSet<String>>>,
+) -> Report {
     let runtime = runtime();
     let journal = Journal::default();
     let report = runtime.block_on(async {
         let faults = Faults::new(seed, allowed);
-        let mut report =
-            Report { seed, faults: Vec::new(), journal: Vec::new(), violation: None, jobs: 0, pods: 0, revisions: 0, requests: 0 };
+        let mut report = Report {
+            seed,
+            faults: Vec::new(),
+            journal: Vec::new(),
+            violation: None,
+            jobs: 0,
+            pods: 0,
+            revisions: 0,
+            requests: 0,
+        };
         match Simulation::new(seed, Arc::clone(fixture), faults, journal.clone()) {
             Err(violation) => report.violation = Some(violation),
             Ok(mut simulation) => {
                 let outcome = AssertUnwindSafe(simulation.run()).catch_unwind().await;
-                let panicked = Err(Violation { invariant: "nothing panics", details: "see stderr".into() });
+                let panicked =
+                    Err(Violation { invariant: "nothing panics", details: "see stderr".into() });
                 report.violation = outcome.unwrap_or(panicked).err();
                 report.faults = simulation.take_faults();
                 (report.jobs, report.pods) = simulation.audit.counts();

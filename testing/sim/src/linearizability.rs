@@ -49,18 +49,29 @@ impl Zone {
 /// Describes the values that conflict.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     let zones = build_zones(history)?;
-    let (mut forward, backward): (Vec<Zone>, Vec<Zone>) = zones.into_iter().partition(Zone::is_forward);
+    let (mut forward, backward): (Vec<Zone>, Vec<Zone>) =
+        zones.into_iter().partition(Zone::is_forward);
     forward.sort_by_key(|zone| zone.first_response);
     for pair in forward.windows(2) {
         if pair[1].first_response < pair[0].last_request {
-            return Err(format!("{} was observed both before and after {}: {:?}", pair[0].value, pair[1].value, pair));
+            return Err(format!(
+                "{} was observed both before and after {}: {:?}",
+                pair[0].value, pair[1].value, pair
+            ));
         }
     }
     for inner in backward {
         let (from, to) = inner.bounds();
         let before = forward.partition_point(|zone| zone.first_response < from);
-        if let Some(outer) = before.checked_sub(1).map(|index| forward[index]).filter(|outer| to < outer.last_request) {
-            return Err(format!("{} was observed while the register held {}: {inner:?} in {outer:?}", inner.value, outer.value));
+        if let Some(outer) = before
+            .checked_sub(1)
+            .map(|index| forward[index])
+            .filter(|outer| to < outer.last_request)
+        {
+            return Err(format!(
+                "{} was observed while the register held {}: {inner:?} in {outer:?}",
+                inner.value, outer.value
+            ));
         }
     }
     Ok(())
@@ -69,7 +80,12 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 /// Builds one zone per value. An unacknowledged write that was never read may not have happened, so
 /// it has no zone.
 fn build_zones(history: &[Operation]) -> Result<Vec<Zone>, String> {
-    let start = Zone { value: 0, first_response: Duration::ZERO, last_request: Duration::ZERO, written_from: Some(Duration::ZERO) };
+    let start = Zone {
+        value: 0,
+        first_response: Duration::ZERO,
+        last_request: Duration::ZERO,
+        written_from: Some(Duration::ZERO),
+    };
     let mut zones = BTreeMap::from([(0, start)]);
     for operation in history {
         let (value, written_from) = match operation.access {
@@ -77,8 +93,16 @@ fn build_zones(history: &[Operation]) -> Result<Vec<Zone>, String> {
             Access::Write(value) => (value, Some(operation.sent_at)),
         };
         let completed_at = operation.completed_at.unwrap_or(Duration::MAX);
-        let zone = zones.entry(value).or_insert(Zone { value, first_response: completed_at, last_request: operation.sent_at, written_from });
-        if zone.written_from.is_some() && written_from.is_some() && zone.written_from != written_from {
+        let zone = zones.entry(value).or_insert(Zone {
+            value,
+            first_response: completed_at,
+            last_request: operation.sent_at,
+            written_from,
+        });
+        if zone.written_from.is_some()
+            && written_from.is_some()
+            && zone.written_from != written_from
+        {
             return Err(format!("{value} was written twice: this history cannot be checked"));
         }
         zone.first_response = zone.first_response.min(completed_at);
@@ -89,7 +113,9 @@ fn build_zones(history: &[Operation]) -> Result<Vec<Zone>, String> {
     for zone in zones.values() {
         match zone.written_from {
             None => return Err(format!("{} was read but never written", zone.value)),
-            Some(from) if zone.first_response < from => return Err(format!("{} was read before it was written: {zone:?}", zone.value)),
+            Some(from) if zone.first_response < from => {
+                return Err(format!("{} was read before it was written: {zone:?}", zone.value));
+            }
             Some(_) => {}
         }
     }
@@ -107,7 +133,11 @@ mod tests {
             let value = access[1..].parse().unwrap();
             let (sent_at, completed_at) = times.split_once('-').unwrap();
             Operation {
-                access: if access.starts_with('r') { Access::Read(value) } else { Access::Write(value) },
+                access: if access.starts_with('r') {
+                    Access::Read(value)
+                } else {
+                    Access::Write(value)
+                },
                 sent_at: Duration::from_secs(sent_at.parse().unwrap()),
                 completed_at: completed_at.parse().ok().map(Duration::from_secs),
             }
@@ -141,7 +171,12 @@ mod tests {
             ("r7 1-2", false),
         ];
         for (text, linearizable) in rows {
-            assert_eq!(check(&history(text)).is_ok(), linearizable, "{text}: {:?}", check(&history(text)));
+            assert_eq!(
+                check(&history(text)).is_ok(),
+                linearizable,
+                "{text}: {:?}",
+                check(&history(text))
+            );
         }
     }
 
@@ -150,7 +185,9 @@ mod tests {
         let has_completed = remaining.iter().any(|operation| operation.completed_at.is_some());
         !has_completed
             || remaining.iter().enumerate().any(|(index, next)| {
-                let first = remaining.iter().all(|other| other.completed_at.is_none_or(|completed_at| next.sent_at <= completed_at));
+                let first = remaining.iter().all(|other| {
+                    other.completed_at.is_none_or(|completed_at| next.sent_at <= completed_at)
+                });
                 let rest = [&remaining[..index], &remaining[index + 1..]].concat();
                 first
                     && match next.access {
@@ -172,15 +209,25 @@ mod tests {
                     let completed_at = sent_at + random.between(0, 8) * 100 + 10 + number;
                     let write = random.chance(400);
                     Operation {
-                        access: if write { Access::Write(number) } else { Access::Read(random.between(0, 6)) },
+                        access: if write {
+                            Access::Write(number)
+                        } else {
+                            Access::Read(random.between(0, 6))
+                        },
                         sent_at: Duration::from_millis(sent_at + 1000),
-                        completed_at: (!write || random.chance(800)).then(|| Duration::from_millis(completed_at + 1000)),
+                        completed_at: (!write || random.chance(800))
+                            .then(|| Duration::from_millis(completed_at + 1000)),
                     }
                 })
                 .collect();
             let expected = search(0, &history);
             seen[usize::from(expected)] += 1;
-            assert_eq!(check(&history).is_ok(), expected, "seed {seed}: {history:?}, {:?}", check(&history));
+            assert_eq!(
+                check(&history).is_ok(),
+                expected,
+                "seed {seed}: {history:?}, {:?}",
+                check(&history)
+            );
         }
         assert!(seen.iter().all(|count| *count > 200), "too few cases of one outcome: {seen:?}");
     }

@@ -29,7 +29,7 @@ use tower::{BoxError, ServiceExt};
 use crate::{
     clock::SimulatedClock,
     cluster::Component,
-    faults::{Faults, FaultKind, RequestKind},
+    faults::{FaultKind, Faults, RequestKind},
     journal::Journal,
     random::Random,
 };
@@ -76,7 +76,11 @@ pub struct Link {
 
 impl Network {
     /// Creates the network and a receiver for the crashes that requests trigger.
-    pub fn new(faults: Faults, clock: SimulatedClock, journal: Journal) -> (Arc<Self>, mpsc::UnboundedReceiver<(Component, u64)>) {
+    pub fn new(
+        faults: Faults,
+        clock: SimulatedClock,
+        journal: Journal,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<(Component, u64)>) {
         // Unbounded: one entry per injected crash.
         let (crashes, crash_requests) = mpsc::unbounded_channel();
         let network = Network {
@@ -95,12 +99,22 @@ impl Network {
     fn min_latency(&self) -> Duration {
         let mut rate_window = self.rate_window.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        *rate_window = if now.duration_since(rate_window.0) < Duration::from_secs(1) { (rate_window.0, rate_window.1 + 1) } else { (now, 0) };
+        *rate_window = if now.duration_since(rate_window.0) < Duration::from_secs(1) {
+            (rate_window.0, rate_window.1 + 1)
+        } else {
+            (now, 0)
+        };
         if rate_window.1 < MAX_INSTANT_REQUESTS { Duration::ZERO } else { BUSY_LATENCY }
     }
 
     fn partition_signal(&self, client: &'static str) -> Arc<SetOnce<()>> {
-        Arc::clone(self.partitions.lock().unwrap_or_else(PoisonError::into_inner).entry(client).or_default())
+        Arc::clone(
+            self.partitions
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .entry(client)
+                .or_default(),
+        )
     }
 
     /// Disconnects a client until [`Self::reconnect`].
@@ -138,10 +152,21 @@ impl Network {
 
     /// Creates a client for one component instance. Without `has_faults`, only server crashes
     /// affect it.
-    pub fn client(self: &Arc<Self>, client: &'static str, has_faults: bool) -> (kube::Client, Arc<Link>) {
-        let link = Arc::new(Link { client, network: Arc::clone(self), alive: AtomicBool::new(true), has_faults });
+    pub fn client(
+        self: &Arc<Self>,
+        client: &'static str,
+        has_faults: bool,
+    ) -> (kube::Client, Arc<Link>) {
+        let link = Arc::new(Link {
+            client,
+            network: Arc::clone(self),
+            alive: AtomicBool::new(true),
+            has_faults,
+        });
         let service_link = Arc::clone(&link);
-        let service = tower::service_fn(move |request: Request<kube::client::Body>| Arc::clone(&service_link).send(request));
+        let service = tower::service_fn(move |request: Request<kube::client::Body>| {
+            Arc::clone(&service_link).send(request)
+        });
         (kube::Client::new(service, "default"), link)
     }
 }
@@ -151,7 +176,9 @@ fn classify_request(parts: &Parts) -> RequestKind {
     match parts.method {
         Method::GET if query.contains("watch=true") => RequestKind::Watch,
         // Lists are recognized by their query parameters.
-        Method::GET if query.contains("limit=") || query.contains("labelSelector=") => RequestKind::List,
+        Method::GET if query.contains("limit=") || query.contains("labelSelector=") => {
+            RequestKind::List
+        }
         Method::GET => RequestKind::Read,
         Method::PUT | Method::PATCH => RequestKind::Update,
         _ => RequestKind::Write,
@@ -163,8 +190,16 @@ fn connection_reset(reason: &str) -> BoxError {
 }
 
 fn status_response(code: StatusCode, reason: &str, retry_after: Option<u64>) -> Response<Body> {
-    let document = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": code.as_u16(), "reason": reason,
-        "message": format!("simulated {reason}"), "details": {"retryAfterSeconds": retry_after.unwrap_or(0)}});
+    let document = json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Failure",
+        "code": code.as_u16(),
+        "reason": reason,
+        "message": format!("simulated {reason}"),
+        "details": {"retryAfterSeconds": retry_after.unwrap_or(0)},
+    });
     let mut response = Response::new(Body::from(document.to_string()));
     *response.status_mut() = code;
     response.headers_mut().insert("content-type", HeaderValue::from_static("application/json"));
@@ -180,21 +215,29 @@ impl Link {
         self.alive.store(false, Ordering::Relaxed);
     }
 
-    async fn send(self: Arc<Self>, request: Request<kube::client::Body>) -> Result<Response<Body>, BoxError> {
+    async fn send(
+        self: Arc<Self>,
+        request: Request<kube::client::Body>,
+    ) -> Result<Response<Body>, BoxError> {
         let (parts, body) = request.into_parts();
-        let body = body.collect().await.map_err(|error| connection_reset(&error.to_string()))?.to_bytes();
+        let body =
+            body.collect().await.map_err(|error| connection_reset(&error.to_string()))?.to_bytes();
         let request_kind = classify_request(&parts);
         let description = format!("{} {}", parts.method, parts.uri.path());
         if !self.has_faults {
             return self.forward(&parts, &body).await;
         }
-        let (fault, mut random) = self.network.faults().draw(self.client, request_kind, &description);
-        let latency = Duration::from_millis(self.network.faults().latency(&mut random)).max(self.network.min_latency());
+        let (fault, mut random) =
+            self.network.faults().draw(self.client, request_kind, &description);
+        let latency = Duration::from_millis(self.network.faults().latency(&mut random))
+            .max(self.network.min_latency());
         if !latency.is_zero() {
             sleep(latency).await;
         }
         let Some(kind) = fault else { return self.forward(&parts, &body).await };
-        self.network.journal.record(&self.network.clock, || format!("fault {} {kind} {description}", self.client));
+        self.network
+            .journal
+            .record(&self.network.clock, || format!("fault {} {kind} {description}", self.client));
         let pause = Duration::from_millis(random.pick(&[1, 20, 300, 1500, 6000, 20_000]));
         match kind {
             FaultKind::LoseRequest => {
@@ -225,27 +268,54 @@ impl Link {
                 self.forward(&parts, &body).await
             }
             FaultKind::Conflict => Ok(status_response(StatusCode::CONFLICT, "Conflict", None)),
-            FaultKind::TooManyRequests => Ok(status_response(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", Some(random.between(1, 4)))),
-            FaultKind::ServerError => Ok(status_response(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", None)),
-            FaultKind::Gone if random.chance(500) => Ok(status_response(StatusCode::GONE, "Expired", None)),
+            FaultKind::TooManyRequests => Ok(status_response(
+                StatusCode::TOO_MANY_REQUESTS,
+                "TooManyRequests",
+                Some(random.between(1, 4)),
+            )),
+            FaultKind::ServerError => {
+                Ok(status_response(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", None))
+            }
+            FaultKind::Gone if random.chance(500) => {
+                Ok(status_response(StatusCode::GONE, "Expired", None))
+            }
             FaultKind::Gone => {
-                let event = json!({"type": "ERROR", "object": {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-                    "message": "simulated: too old resource version", "reason": "Expired", "code": 410}});
+                let event = json!({
+                    "type": "ERROR",
+                    "object": {
+                        "kind": "Status",
+                        "apiVersion": "v1",
+                        "metadata": {},
+                        "status": "Failure",
+                        "message": "simulated: too old resource version",
+                        "reason": "Expired",
+                        "code": 410,
+                    },
+                });
                 Ok(Response::new(Body::from(format!("{event}\n"))))
             }
-            FaultKind::CutWatch => Ok(self.forward(&parts, &body).await?.map(|body| interrupt_watch(body, pause, &mut random))),
+            FaultKind::CutWatch => Ok(self
+                .forward(&parts, &body)
+                .await?
+                .map(|body| interrupt_watch(body, pause, &mut random))),
             FaultKind::CrashControllers | FaultKind::CrashAgent | FaultKind::CrashServer => {
                 // Crash before or after the request is executed. Either way there is no response.
                 if random.chance(500) {
                     self.forward(&parts, &body).await?;
                 }
                 // The receiver lives as long as the simulation.
-                let component = if kind == FaultKind::CrashServer { Component::Server } else { Component::from_client(self.client) };
+                let component = if kind == FaultKind::CrashServer {
+                    Component::Server
+                } else {
+                    Component::from_client(self.client)
+                };
                 let _ = self.network.crashes.send((component, random.pick(&DOWNTIMES)));
                 sleep(HANG_DURATION).await;
                 Err(connection_reset("no response"))
             }
-            FaultKind::Partition | FaultKind::ResetHost | FaultKind::ClockJump => Err(connection_reset("not a request fault")),
+            FaultKind::Partition | FaultKind::ResetHost | FaultKind::ClockJump => {
+                Err(connection_reset("not a request fault"))
+            }
         }
     }
 
@@ -261,7 +331,9 @@ impl Link {
             return Err(connection_reset("no route to the server"));
         }
         let current_server = self.network.current_server().clone();
-        let Some(current_server) = current_server else { return Err(connection_reset("connection refused")) };
+        let Some(current_server) = current_server else {
+            return Err(connection_reset("connection refused"));
+        };
         let user = format!("system:piecework:{}", self.client);
         let identity = Identity::new(user, &["system:masters"]);
         let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
@@ -276,25 +348,35 @@ impl Link {
 }
 
 /// Makes a response body fail when the server crashes or the client is partitioned.
-fn abort_on_disconnect(body: Body, down: Arc<SetOnce<()>>, partition_signal: Arc<SetOnce<()>>) -> Body {
-    let chunks = stream::unfold(Some((body.into_data_stream(), down, partition_signal)), |state| async move {
-        let (mut chunks, down, partition_signal) = state?;
-        tokio::select! {
-            biased;
-            _ = down.wait() => Some((Err(connection_reset("the server crashed")), None)),
-            _ = partition_signal.wait() => Some((Err(connection_reset("network partition")), None)),
-            chunk = chunks.next() => match chunk? {
-                Ok(chunk) => Some((Ok(chunk), Some((chunks, down, partition_signal)))),
-                Err(error) => Some((Err(error.into()), None)),
-            },
-        }
-    });
+fn abort_on_disconnect(
+    body: Body,
+    down: Arc<SetOnce<()>>,
+    partition_signal: Arc<SetOnce<()>>,
+) -> Body {
+    let chunks = stream::unfold(
+        Some((body.into_data_stream(), down, partition_signal)),
+        |state| async move {
+            let (mut chunks, down, partition_signal) = state?;
+            tokio::select! {
+                biased;
+                _ = down.wait() => Some((Err(connection_reset("the server crashed")), None)),
+                _ = partition_signal.wait() => Some(
+                    (Err(connection_reset("network partition")), None)
+                ),
+                chunk = chunks.next() => match chunk? {
+                    Ok(chunk) => Some((Ok(chunk), Some((chunks, down, partition_signal)))),
+                    Err(error) => Some((Err(error.into()), None)),
+                },
+            }
+        },
+    );
     Body::from_stream(chunks)
 }
 
 /// Ends a watch after a delay: cleanly, with a reset, or in the middle of a chunk.
 fn interrupt_watch(body: Body, after: Duration, random: &mut Random) -> Body {
-    let (deadline, is_reset, truncate) = (Instant::now() + after, random.chance(600), random.chance(500));
+    let (deadline, is_reset, truncate) =
+        (Instant::now() + after, random.chance(600), random.chance(500));
     let mut chunks = body.into_data_stream();
     let mut timer = Box::pin(tokio::time::sleep_until(deadline));
     let mut pending: VecDeque<Result<Bytes, BoxError>> = VecDeque::new();
@@ -310,8 +392,12 @@ fn interrupt_watch(body: Body, after: Duration, random: &mut Random) -> Body {
             finished = true;
             if is_reset {
                 // Deliver only half of the chunk in flight.
-                if let (true, Poll::Ready(Some(Ok(chunk)))) = (truncate, chunks.poll_next_unpin(context)) {
-                    pending.push_back(Err(connection_reset("the watch was cut in the middle of an event")));
+                if let (true, Poll::Ready(Some(Ok(chunk)))) =
+                    (truncate, chunks.poll_next_unpin(context))
+                {
+                    pending.push_back(Err(connection_reset(
+                        "the watch was cut in the middle of an event",
+                    )));
                     return Poll::Ready(Some(Ok(chunk.slice(..chunk.len() / 2))));
                 }
                 return Poll::Ready(Some(Err(connection_reset("the watch was cut"))));

@@ -18,7 +18,10 @@ impl Random {
         random
     }
 
-    #[allow(clippy::should_implement_trait, reason = "the stream is infinite, so an Option would only get in the way")]
+    #[allow(
+        clippy::should_implement_trait,
+        reason = "the stream is infinite, so an Option would only get in the way"
+    )]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -45,7 +48,9 @@ impl Random {
 
 /// The 64-bit FNV-1a hash.
 pub fn fnv(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 #[cfg(test)]
@@ -56,7 +61,10 @@ mod tests {
     fn matches_published_test_vectors() {
         // First outputs of SplitMix64 from state 1234567, as published with the algorithm.
         let mut random = Random(1_234_567);
-        assert_eq!([random.next(), random.next()], [6_457_827_717_110_365_317, 3_203_168_211_198_807_973]);
+        assert_eq!(
+            [random.next(), random.next()],
+            [6_457_827_717_110_365_317, 3_203_168_211_198_807_973]
+        );
         assert_eq!(fnv(b"foobar"), 0x8594_4171_f739_67e8);
     }
 

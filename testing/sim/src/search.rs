@@ -17,7 +17,10 @@ pub const MAX_SHRINK_RUNS: usize = 60;
 /// description.
 pub fn regression_seeds() -> Vec<u64> {
     let lines = include_str!("../seeds.txt").lines();
-    lines.filter(|line| !line.starts_with('#')).filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect()
+    lines
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.split_whitespace().next()?.parse().ok())
+        .collect()
 }
 
 /// Simulates all seeds on one thread per CPU, and calls `on_report` in completion order.
@@ -40,7 +43,9 @@ pub fn simulate_all(fixture: &Arc<Fixture>, seeds: &[u64], on_report: impl FnMut
 /// Disables ever smaller chunks of the faults while the same invariant is still violated. Returns
 /// the smallest failing report.
 pub fn shrink(fixture: &Arc<Fixture>, report: Report) -> Report {
-    let Some(invariant) = report.violation.as_ref().map(|violation| violation.invariant) else { return report };
+    let Some(invariant) = report.violation.as_ref().map(|violation| violation.invariant) else {
+        return report;
+    };
     let mut best = report;
     let mut runs = 0;
     let mut parts = 1;
@@ -54,9 +59,18 @@ pub fn shrink(fixture: &Arc<Fixture>, report: Report) -> Report {
             }
             runs += 1;
             let disabled: BTreeSet<&str> = chunk.iter().map(|fault| fault.id.as_str()).collect();
-            let enabled = faults.iter().filter(|fault| !disabled.contains(fault.id.as_str())).map(|fault: &InjectedFault| fault.id.clone()).collect();
+            let enabled = faults
+                .iter()
+                .filter(|fault| !disabled.contains(fault.id.as_str()))
+                .map(|fault: &InjectedFault| fault.id.clone())
+                .collect();
             let candidate = simulate(fixture, best.seed, Some(Arc::new(enabled)));
-            if candidate.violation.as_ref().is_some_and(|violation| violation.invariant == invariant) && candidate.faults.len() < faults.len() {
+            if candidate
+                .violation
+                .as_ref()
+                .is_some_and(|violation| violation.invariant == invariant)
+                && candidate.faults.len() < faults.len()
+            {
                 smaller = Some(candidate);
                 break;
             }

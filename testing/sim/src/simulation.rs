@@ -15,7 +15,7 @@ use crate::{
     audit::{Audit, Violation, violated},
     clock::SimulatedClock,
     cluster::{Component, SimulatedCluster},
-    faults::{Faults, FaultKind},
+    faults::{FaultKind, Faults},
     fixture::Fixture,
     journal::Journal,
     network::Network,
@@ -68,10 +68,16 @@ fn harness_error(error: impl ToString) -> Violation {
 }
 
 impl Simulation {
-    pub fn new(seed: u64, fixture: Arc<Fixture>, faults: Faults, journal: Journal) -> Result<Self, Violation> {
+    pub fn new(
+        seed: u64,
+        fixture: Arc<Fixture>,
+        faults: Faults,
+        journal: Journal,
+    ) -> Result<Self, Violation> {
         let clock = SimulatedClock::start();
         let (network, crash_requests) = Network::new(faults, clock.clone(), journal.clone());
-        let cluster = SimulatedCluster::new(seed, fixture, Arc::clone(&network), clock.clone()).map_err(harness_error)?;
+        let cluster = SimulatedCluster::new(seed, fixture, Arc::clone(&network), clock.clone())
+            .map_err(harness_error)?;
         let (client, _) = network.client("users", false);
         let (nodes, controllers) = cluster.size();
         Ok(Simulation {
@@ -107,8 +113,14 @@ impl Simulation {
     pub async fn run(&mut self) -> Result<(), Violation> {
         self.start_all().await?;
         for host in self.cluster.hosts() {
-            self.workload.jobs.iter().for_each(|job| host.script(&job.container, job.script.clone()));
-            self.workload.cron_jobs.iter().for_each(|cron_job| host.script(&cron_job.container, cron_job.script.clone()));
+            self.workload
+                .jobs
+                .iter()
+                .for_each(|job| host.script(&job.container, job.script.clone()));
+            self.workload
+                .cron_jobs
+                .iter()
+                .for_each(|cron_job| host.script(&cron_job.container, cron_job.script.clone()));
         }
         let mut timeline = std::mem::take(&mut self.workload.timeline);
         timeline.reverse();
@@ -148,7 +160,8 @@ impl Simulation {
     /// Audits changes and handles crashes and restarts until `deadline`.
     async fn audit_until(&mut self, deadline: Instant) -> Result<(), Violation> {
         loop {
-            let restart = self.restarts.iter().map(|(time, _)| *time).min().filter(|time| *time < deadline);
+            let restart =
+                self.restarts.iter().map(|(time, _)| *time).min().filter(|time| *time < deadline);
             let next = {
                 let changes = &mut self.changes;
                 let batch = async {
@@ -160,7 +173,9 @@ impl Simulation {
                 tokio::select! {
                     biased;
                     batch = batch => Wakeup::Batch(batch),
-                    Some((component, downtime)) = self.crash_requests.recv() => Wakeup::Crash(component, downtime),
+                    Some(
+                        (component, downtime)
+                    ) = self.crash_requests.recv() => Wakeup::Crash(component, downtime),
                     () = sleep_until(restart.unwrap_or(deadline)) => Wakeup::Timer,
                 }
             };
@@ -168,10 +183,15 @@ impl Simulation {
                 (Wakeup::Batch(batch), _) => self.audit_batch(batch)?,
                 (Wakeup::Crash(component, downtime), _) => {
                     self.crash(component).await?;
-                    self.restarts.push((Instant::now() + Duration::from_millis(downtime), component));
+                    self.restarts
+                        .push((Instant::now() + Duration::from_millis(downtime), component));
                 }
                 (Wakeup::Timer, Some(now)) => {
-                    let due: Vec<Component> = self.restarts.extract_if(.., |(time, _)| *time <= now).map(|(_, component)| component).collect();
+                    let due: Vec<Component> = self
+                        .restarts
+                        .extract_if(.., |(time, _)| *time <= now)
+                        .map(|(_, component)| component)
+                        .collect();
                     for component in due {
                         self.restart(component).await?;
                     }
@@ -202,7 +222,9 @@ impl Simulation {
     fn audit_batch(&mut self, batch: Option<piecework_store::Batch>) -> Result<(), Violation> {
         self.update_allowed_extra_pods();
         match batch {
-            Some(Ok(changes)) => self.audit.observe(&changes, &mut |line| self.journal.record(&self.clock, || line)),
+            Some(Ok(changes)) => {
+                self.audit.observe(&changes, &mut |line| self.journal.record(&self.clock, || line))
+            }
             Some(Err(error)) => violated("every change reaches the auditors", error.to_string()),
             None => violated("every change reaches the auditors", "the watch ended"),
         }
@@ -212,7 +234,8 @@ impl Simulation {
     fn update_allowed_extra_pods(&mut self) {
         let faults = self.cluster.network.faults();
         for fault in &faults.injected[self.faults_seen..] {
-            let creation = fault.description.starts_with("POST") && fault.description.ends_with("/pods");
+            let creation =
+                fault.description.starts_with("POST") && fault.description.ends_with("/pods");
             self.audit.allowed_extra_pods += match fault.kind {
                 FaultKind::LoseResponse | FaultKind::Duplicate if creation => 1,
                 FaultKind::CrashServer => CREATIONS_IN_FLIGHT,
@@ -235,7 +258,11 @@ impl Simulation {
         };
         if let Some(kind) = fault {
             self.crashes += 1;
-            if !self.cluster.network.faults().inject(format!("cluster#{}", self.crashes), kind, &format!("{action:?}")) {
+            if !self.cluster.network.faults().inject(
+                format!("cluster#{}", self.crashes),
+                kind,
+                &format!("{action:?}"),
+            ) {
                 return Ok(None);
             }
         }
@@ -256,21 +283,29 @@ impl Simulation {
             }
             Action::ResetHost(number) => self.cluster.reset_host(*number),
             Action::ClockJump(seconds) => self.clock.jump(*seconds),
-            Action::DeleteJob(..) | Action::PatchJob(..) | Action::Pod { .. } => self.modify(&action).await,
+            Action::DeleteJob(..) | Action::PatchJob(..) | Action::Pod { .. } => {
+                self.modify(&action).await
+            }
         }
         Ok(None)
     }
 
     async fn create(&mut self, action: Action) -> Result<Option<Action>, Violation> {
         let outcome = match &action {
-            Action::CreateCronJob(index) => self.users.create_cron_job(&self.workload.cron_jobs[*index].manifest).await,
-            Action::CreateJob(index) => self.users.create_job(&self.workload.jobs[*index].manifest).await,
+            Action::CreateCronJob(index) => {
+                self.users.create_cron_job(&self.workload.cron_jobs[*index].manifest).await
+            }
+            Action::CreateJob(index) => {
+                self.users.create_job(&self.workload.jobs[*index].manifest).await
+            }
             _ => return Ok(None),
         };
         match outcome {
             Ok(()) => Ok(None),
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(Some(action)),
-            Err(kube::Error::Api(status)) => violated("the API accepts the workload", status.message.clone()),
+            Err(kube::Error::Api(status)) => {
+                violated("the API accepts the workload", status.message.clone())
+            }
             Err(_) => Ok(Some(action)),
         }
     }
@@ -284,7 +319,9 @@ impl Simulation {
                 self.audit.expect_deletion(name);
                 self.users.delete_job(name, policy).await
             }
-            Action::PatchJob(index, spec) => self.users.patch_job(&self.workload.jobs[*index].name, spec).await,
+            Action::PatchJob(index, spec) => {
+                self.users.patch_job(&self.workload.jobs[*index].name, spec).await
+            }
             Action::Pod { job, choice, change } => {
                 if *change == PodChange::RemoveOwner {
                     // A replacement may run until the Pod is adopted again.
@@ -337,14 +374,19 @@ impl Simulation {
             self.audit_until(Instant::now() + POLL_INTERVAL).await?;
             match self.audit.pending_work() {
                 None => break,
-                Some(reason) if Instant::now() >= deadline => return violated("the cluster becomes quiescent", reason),
+                Some(reason) if Instant::now() >= deadline => {
+                    return violated("the cluster becomes quiescent", reason);
+                }
                 Some(_) => {}
             }
         }
         self.audit.write_count = 0;
         self.audit_until(Instant::now() + QUIET_PERIOD).await?;
         if self.audit.write_count > 0 {
-            return violated("no writes during quiescence", format!("{} writes of Jobs and Pods", self.audit.write_count));
+            return violated(
+                "no writes during quiescence",
+                format!("{} writes of Jobs and Pods", self.audit.write_count),
+            );
         }
         let all = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
             self.cluster.hosts().flat_map(|host| accessor(&host.scripted)).collect()

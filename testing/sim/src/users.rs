@@ -22,9 +22,19 @@ impl Users {
         Users { client }
     }
 
-    async fn send(&self, method: Method, path: &str, content_type: &str, body: &Value) -> Result<Value, kube::Error> {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: &Value,
+    ) -> Result<Value, kube::Error> {
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
-        let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, content_type).body(body);
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, content_type)
+            .body(body);
         self.client.request(request.map_err(kube::Error::HttpError)?).await
     }
 
@@ -37,16 +47,26 @@ impl Users {
     }
 
     pub async fn suspend_cron_job(&self, name: &str) -> Result<(), kube::Error> {
-        self.send(Method::PATCH, &format!("{CRON_JOBS}/{name}"), MERGE, &json!({"spec": {"suspend": true}})).await.map(drop)
+        self.send(
+            Method::PATCH,
+            &format!("{CRON_JOBS}/{name}"),
+            MERGE,
+            &json!({"spec": {"suspend": true}}),
+        )
+        .await
+        .map(drop)
     }
 
     pub async fn delete_job(&self, name: &str, policy: &str) -> Result<(), kube::Error> {
-        let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
+        let options =
+            json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
         self.send(Method::DELETE, &format!("{JOBS}/{name}"), JSON, &options).await.map(drop)
     }
 
     pub async fn patch_job(&self, name: &str, spec: &Value) -> Result<(), kube::Error> {
-        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE, &json!({ "spec": spec })).await.map(drop)
+        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE, &json!({ "spec": spec }))
+            .await
+            .map(drop)
     }
 
     /// Changes the Job's Pod that `choice` selects, if the Job has any.
@@ -54,12 +74,20 @@ impl Users {
     /// # Errors
     ///
     /// Fails if a request fails.
-    pub async fn change_pod(&self, job: &str, choice: u64, change: PodChange) -> Result<(), kube::Error> {
+    pub async fn change_pod(
+        &self,
+        job: &str,
+        choice: u64,
+        change: PodChange,
+    ) -> Result<(), kube::Error> {
         let pods = self.send(Method::GET, PODS, JSON, &Value::Null).await?;
         // Match the generated label or the manual selector's label.
-        let belongs = |pod: &&Value| ["job-name", "queue"].iter().any(|label| pod["metadata"]["labels"][label] == job);
+        let belongs = |pod: &&Value| {
+            ["job-name", "queue"].iter().any(|label| pod["metadata"]["labels"][label] == job)
+        };
         let items = pods["items"].as_array().into_iter().flatten();
-        let names: Vec<&str> = items.filter(belongs).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
+        let names: Vec<&str> =
+            items.filter(belongs).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
         if names.is_empty() {
             return Ok(());
         }
@@ -67,8 +95,12 @@ impl Users {
         match change {
             PodChange::Delete(grace) => self.delete_pod(&pod, grace).await,
             PodChange::Disrupt => {
-                let condition =
-                    json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "simulated"});
+                let condition = json!({
+                    "type": "DisruptionTarget",
+                    "status": "True",
+                    "reason": "EvictionByEvictionAPI",
+                    "message": "simulated",
+                });
                 let status = json!({"status": {"conditions": [condition]}});
                 self.send(Method::PATCH, &format!("{pod}/status"), STRATEGIC, &status).await?;
                 self.delete_pod(&pod, None).await
@@ -78,9 +110,18 @@ impl Users {
                 self.send(Method::PATCH, &pod, MERGE, &none).await.map(drop)
             }
             PodChange::Relabel => {
-                let names = ["queue", "controller-uid", "batch.kubernetes.io/controller-uid", "job-name", "batch.kubernetes.io/job-name"];
-                let none: serde_json::Map<String, Value> = names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
-                self.send(Method::PATCH, &pod, MERGE, &json!({"metadata": {"labels": none}})).await.map(drop)
+                let names = [
+                    "queue",
+                    "controller-uid",
+                    "batch.kubernetes.io/controller-uid",
+                    "job-name",
+                    "batch.kubernetes.io/job-name",
+                ];
+                let none: serde_json::Map<String, Value> =
+                    names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
+                self.send(Method::PATCH, &pod, MERGE, &json!({"metadata": {"labels": none}}))
+                    .await
+                    .map(drop)
             }
         }
     }

@@ -28,11 +28,15 @@ fn check_invariants(seeds: impl IntoIterator<Item = u64>) {
         pods += report.pods;
         if let Some(violation) = &report.violation {
             let tail = report.journal.len().saturating_sub(40);
-            violations.push(format!("seed {seed}: {violation:?}\n{}", report.journal[tail..].join("\n")));
+            violations
+                .push(format!("seed {seed}: {violation:?}\n{}", report.journal[tail..].join("\n")));
         }
     }
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));
-    assert!(faults > 5 * runs && pods > runs / 2, "{runs} runs had only {faults} faults and {pods} Pods");
+    assert!(
+        faults > 5 * runs && pods > runs / 2,
+        "{runs} runs had only {faults} faults and {pods} Pods"
+    );
 }
 
 #[test]
@@ -47,7 +51,9 @@ fn even_seeds_uphold_all_invariants() {
 
 #[test]
 fn regression_seeds_uphold_all_invariants() {
-    check_invariants(search::regression_seeds().into_iter().filter(|seed| !(1..=SEEDS).contains(seed)));
+    check_invariants(
+        search::regression_seeds().into_iter().filter(|seed| !(1..=SEEDS).contains(seed)),
+    );
 }
 
 /// Two runs of a seed produce the same journal, including every revision, value, fault and

@@ -2,9 +2,11 @@
 //!
 //! Malformed quantities are skipped because validation rejects them.
 
-use crate::quantity::Quantity;
-use piecework_json::Value;
 use std::collections::BTreeMap;
+
+use piecework_json::Value;
+
+use crate::quantity::Quantity;
 
 /// Quantities keyed by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
@@ -12,7 +14,9 @@ pub type Amounts = BTreeMap<String, Quantity>;
 /// Parses a resource list such as `resources.requests`, skipping malformed entries.
 pub fn amounts(map: &Value) -> Amounts {
     let entries = map.as_object().into_iter().flatten();
-    entries.filter_map(|(name, text)| Some((name.to_string(), Quantity::parse(text.as_str()?).ok()?))).collect()
+    entries
+        .filter_map(|(name, text)| Some((name.to_string(), Quantity::parse(text.as_str()?).ok()?)))
+        .collect()
 }
 
 /// Adds each amount in `other` to `total`.

@@ -2,8 +2,9 @@
 //!
 //! An admitted Pod's `priority` and `preemptionPolicy` always match its `priorityClassName`.
 
-use crate::meta;
 use piecework_json::{Value, json};
+
+use crate::meta;
 
 /// Highest value allowed for a user-defined class.
 pub const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
@@ -14,9 +15,14 @@ pub const SYSTEM_CLASSES: [(&str, i64, &str); 2] = [
     (
         "system-cluster-critical",
         2_000_000_000,
-        "Used for system critical pods that must run in the cluster, but can be moved to another node if necessary.",
+        "Used for system critical pods that must run in the cluster, but can be moved to another \
+         node if necessary.",
     ),
-    ("system-node-critical", 2_000_001_000, "Used for system critical pods that must not be moved from their current node."),
+    (
+        "system-node-critical",
+        2_000_001_000,
+        "Used for system critical pods that must not be moved from their current node.",
+    ),
 ];
 const DEFAULT_POLICY: &str = "PreemptLowerPriority";
 
@@ -28,14 +34,14 @@ pub enum PriorityError {
     ClassNotFound(String),
     /// `spec.priority` differs from the class's value.
     #[error(
-        "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} from the \
-             given PriorityClass name"
+        "the integer value of priority ({given}) must not be provided in pod spec; \
+         priority admission controller computed {priority} from the given PriorityClass name"
     )]
     PriorityMismatch { given: i64, priority: i64 },
     /// `spec.preemptionPolicy` differs from the class's policy.
     #[error(
-        "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from \
-             the given PriorityClass name"
+        "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; \
+         priority admission controller computed {policy} from the given PriorityClass name"
     )]
     PolicyMismatch { given: String, policy: String },
 }
@@ -50,18 +56,27 @@ pub fn resolve(classes: &[&Value], pod: &mut Value) -> Result<(), PriorityError>
     let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
     let class_name = spec["priorityClassName"].as_str().unwrap_or_default().to_owned();
     let class = if class_name.is_empty() {
-        classes.iter().filter(|class| class["globalDefault"] == true).min_by_key(|class| (value(class), meta::name(class)))
+        classes
+            .iter()
+            .filter(|class| class["globalDefault"] == true)
+            .min_by_key(|class| (value(class), meta::name(class)))
     } else {
         let found = classes.iter().find(|class| meta::name(class) == class_name);
         Some(found.ok_or(PriorityError::ClassNotFound(class_name))?)
     };
     let priority = class.map_or(0, |class| value(class));
-    let policy = class.and_then(|class| class["preemptionPolicy"].as_str()).unwrap_or(DEFAULT_POLICY);
+    let policy =
+        class.and_then(|class| class["preemptionPolicy"].as_str()).unwrap_or(DEFAULT_POLICY);
     if let Some(given) = spec["priority"].as_i64().filter(|given| *given != priority) {
         return Err(PriorityError::PriorityMismatch { given, priority });
     }
-    if let Some(given) = spec["preemptionPolicy"].as_str().filter(|given| !given.is_empty() && *given != policy) {
-        return Err(PriorityError::PolicyMismatch { given: given.to_owned(), policy: policy.to_owned() });
+    if let Some(given) =
+        spec["preemptionPolicy"].as_str().filter(|given| !given.is_empty() && *given != policy)
+    {
+        return Err(PriorityError::PolicyMismatch {
+            given: given.to_owned(),
+            policy: policy.to_owned(),
+        });
     }
     if let Some(class) = class {
         spec["priorityClassName"] = json!(meta::name(class));
@@ -83,19 +98,51 @@ mod tests {
     fn resolves_priority_from_class() {
         let class = |name: &str, value: i64, extra: Value| {
             let mut class = json!({"metadata": {"name": name}, "value": value});
-            extra.as_object().into_iter().flatten().for_each(|(key, value)| class[key] = value.clone());
+            extra
+                .as_object()
+                .into_iter()
+                .flatten()
+                .for_each(|(key, value)| class[key] = value.clone());
             class
         };
         let high = class("high", 100, json!({"preemptionPolicy": "Never"}));
-        let default_class = class("usual", 7, json!({"globalDefault": true, "preemptionPolicy": "PreemptLowerPriority"}));
+        let default_class = class(
+            "usual",
+            7,
+            json!({"globalDefault": true, "preemptionPolicy": "PreemptLowerPriority"}),
+        );
         let rows = [
             (vec![], json!({}), Ok((json!(null), 0, "PreemptLowerPriority"))),
-            (vec![&high, &default_class], json!({}), Ok((json!("usual"), 7, "PreemptLowerPriority"))),
-            (vec![&high, &default_class], json!({"priorityClassName": "high"}), Ok((json!("high"), 100, "Never"))),
-            (vec![&high], json!({"priorityClassName": "high", "priority": 100}), Ok((json!("high"), 100, "Never"))),
-            (vec![&high], json!({"priorityClassName": "low"}), Err("no PriorityClass with name low was found")),
-            (vec![&high], json!({"priority": 5}), Err("the integer value of priority (5) must not be provided")),
-            (vec![&high], json!({"preemptionPolicy": "Never"}), Err("the string value of PreemptionPolicy (Never) must not be provided")),
+            (
+                vec![&high, &default_class],
+                json!({}),
+                Ok((json!("usual"), 7, "PreemptLowerPriority")),
+            ),
+            (
+                vec![&high, &default_class],
+                json!({"priorityClassName": "high"}),
+                Ok((json!("high"), 100, "Never")),
+            ),
+            (
+                vec![&high],
+                json!({"priorityClassName": "high", "priority": 100}),
+                Ok((json!("high"), 100, "Never")),
+            ),
+            (
+                vec![&high],
+                json!({"priorityClassName": "low"}),
+                Err("no PriorityClass with name low was found"),
+            ),
+            (
+                vec![&high],
+                json!({"priority": 5}),
+                Err("the integer value of priority (5) must not be provided"),
+            ),
+            (
+                vec![&high],
+                json!({"preemptionPolicy": "Never"}),
+                Err("the string value of PreemptionPolicy (Never) must not be provided"),
+            ),
         ];
         for (classes, spec, expected) in rows {
             let mut pod = json!({"spec": spec});
@@ -107,7 +154,9 @@ mod tests {
                         (&name, &json!(priority), &json!(policy))
                     );
                 }
-                (Err(error), Err(expected)) => assert!(error.to_string().starts_with(expected), "{error}"),
+                (Err(error), Err(expected)) => {
+                    assert!(error.to_string().starts_with(expected), "{error}")
+                }
                 other => panic!("{spec}: {other:?}"),
             }
         }

@@ -8,23 +8,32 @@ use piecework_json::{Value, json};
 pub use crate::volume_binding::LEGACY_CLASS_ANNOTATION;
 use crate::{meta, quantity::Quantity};
 
-const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] = [
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
 
 /// Returns the storage class of a claim or volume. The legacy annotation takes precedence over the
 /// spec.
 pub fn class_name(object: &Value) -> Option<&str> {
-    object["metadata"]["annotations"][LEGACY_CLASS_ANNOTATION].as_str().or(object["spec"]["storageClassName"].as_str())
+    object["metadata"]["annotations"][LEGACY_CLASS_ANNOTATION]
+        .as_str()
+        .or(object["spec"]["storageClassName"].as_str())
 }
 
 /// Returns true if the class is annotated as a default.
 pub fn is_default(class: &Value) -> bool {
-    meta::annotations(class)
-        .is_some_and(|annotations| DEFAULT_CLASS_ANNOTATIONS.iter().any(|name| annotations.get(name).is_some_and(|value| value == "true")))
+    meta::annotations(class).is_some_and(|annotations| {
+        DEFAULT_CLASS_ANNOTATIONS
+            .iter()
+            .any(|name| annotations.get(name).is_some_and(|value| value == "true"))
+    })
 }
 
 /// Returns the claim's storage request, or zero if it is missing.
 pub fn requested_storage(claim: &Value) -> Quantity {
-    Quantity::parse(claim["spec"]["resources"]["requests"]["storage"].as_str().unwrap_or_default()).unwrap_or_default()
+    Quantity::parse(claim["spec"]["resources"]["requests"]["storage"].as_str().unwrap_or_default())
+        .unwrap_or_default()
 }
 
 /// Assigns the default class to a claim that has none. With several defaults the newest wins, and
@@ -33,9 +42,13 @@ pub fn apply_default(classes: &[&Value], claim: &mut Value) {
     if class_name(claim).is_some() || !claim["spec"].is_object() {
         return;
     }
-    let created = |class: &Value| class["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();
+    let created = |class: &Value| {
+        class["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned()
+    };
     let mut defaults: Vec<&&Value> = classes.iter().filter(|class| is_default(class)).collect();
-    defaults.sort_by(|left, right| created(right).cmp(&created(left)).then_with(|| meta::name(left).cmp(meta::name(right))));
+    defaults.sort_by(|left, right| {
+        created(right).cmp(&created(left)).then_with(|| meta::name(left).cmp(meta::name(right)))
+    });
     if let Some(class) = defaults.first() {
         claim["spec"]["storageClassName"] = json!(meta::name(class));
     }
@@ -61,9 +74,20 @@ mod tests {
 
     #[test]
     fn applies_newest_default_only_when_unset() {
-        let class = |name: &str, default: &str, created: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {(DEFAULT_CLASS_ANNOTATIONS[0]): default}}});
-        let (old, new, non_default) =
-            (class("old", "true", "2026-01-01T00:00:00Z"), class("new", "true", "2026-02-01T00:00:00Z"), class("no", "false", ""));
+        let class = |name: &str, default: &str, created: &str| {
+            json!({
+                "metadata": {
+                    "name": name,
+                    "creationTimestamp": created,
+                    "annotations": {(DEFAULT_CLASS_ANNOTATIONS[0]): default},
+                },
+            })
+        };
+        let (old, new, non_default) = (
+            class("old", "true", "2026-01-01T00:00:00Z"),
+            class("new", "true", "2026-02-01T00:00:00Z"),
+            class("no", "false", ""),
+        );
         // (classes, class in the claim, expected class)
         let cases = [
             (vec![&old, &new, &non_default], Value::Null, json!("new")),

@@ -31,7 +31,9 @@ pub const NODE_SERVING_USAGES: [&str; 3] = ["key encipherment", "digital signatu
 /// Returns true if `usages` equals `expected` in any order, with the first expected usage optional.
 pub fn usages_match(usages: &[String], expected: [&str; 3]) -> bool {
     let has = |name: &str| usages.iter().any(|usage| usage == name);
-    usages.iter().all(|usage| expected.contains(&usage.as_str())) && has(expected[1]) && has(expected[2])
+    usages.iter().all(|usage| expected.contains(&usage.as_str()))
+        && has(expected[1])
+        && has(expected[2])
 }
 
 /// Returns the upstream rule for node client certificates that the request violates, if any.
@@ -48,8 +50,9 @@ pub fn node_client_violation(names: &Names, usages: &[String]) -> Option<&'stati
     if !names.user.starts_with(NODE_USER_PREFIX) {
         return Some("subject common name does not begin with system:node:");
     }
-    (!usages_match(usages, NODE_CLIENT_USAGES))
-        .then_some("usages did not match [digital signature, client auth], optionally with key encipherment")
+    (!usages_match(usages, NODE_CLIENT_USAGES)).then_some(
+        "usages did not match [digital signature, client auth], optionally with key encipherment",
+    )
 }
 
 /// Returns the upstream rule for node serving certificates that the request violates, if any.
@@ -66,8 +69,9 @@ pub fn node_serving_violation(names: &Names, usages: &[String]) -> Option<&'stat
     if !names.user.starts_with(NODE_USER_PREFIX) {
         return Some("subject common name does not begin with system:node:");
     }
-    (!usages_match(usages, NODE_SERVING_USAGES))
-        .then_some("usages did not match [digital signature, server auth], optionally with key encipherment")
+    (!usages_match(usages, NODE_SERVING_USAGES)).then_some(
+        "usages did not match [digital signature, server auth], optionally with key encipherment",
+    )
 }
 
 #[cfg(test)]
@@ -82,7 +86,8 @@ mod tests {
             dns: dns.iter().map(|name| (*name).into()).collect(),
             ..Names::default()
         };
-        let list = |usages: &[&str]| usages.iter().map(|usage| (*usage).to_owned()).collect::<Vec<_>>();
+        let list =
+            |usages: &[&str]| usages.iter().map(|usage| (*usage).to_owned()).collect::<Vec<_>>();
         let client = list(&["digital signature", "client auth"]);
         let serving = list(&["server auth", "digital signature", "key encipherment"]);
         let rows = [
@@ -92,13 +97,24 @@ mod tests {
             (names("system:node:a", &[NODES], &[]), &serving, false, false),
             (names("system:node:a", &[NODES, "system:masters"], &[]), &client, false, false),
             (names("eve", &[NODES], &[]), &client, false, false),
-            (Names { has_other_sans: true, ..names("system:node:a", &[NODES], &["a"]) }, &serving, false, false),
+            (
+                Names { has_other_sans: true, ..names("system:node:a", &[NODES], &["a"]) },
+                &serving,
+                false,
+                false,
+            ),
         ];
         for (names, usages, is_client, is_serving) in rows {
-            let actual = (node_client_violation(&names, usages).is_none(), node_serving_violation(&names, usages).is_none());
+            let actual = (
+                node_client_violation(&names, usages).is_none(),
+                node_serving_violation(&names, usages).is_none(),
+            );
             assert_eq!(actual, (is_client, is_serving), "{names:?} {usages:?}");
         }
-        assert!(!usages_match(&list(&["digital signature", "client auth", "server auth"]), NODE_CLIENT_USAGES));
+        assert!(!usages_match(
+            &list(&["digital signature", "client auth", "server auth"]),
+            NODE_CLIENT_USAGES
+        ));
         assert!(!usages_match(&list(&["client auth"]), NODE_CLIENT_USAGES));
     }
 }

@@ -68,11 +68,14 @@ impl Request {
     /// Fails unless `pem` is exactly one correctly signed request with at most one common name.
     pub fn parse(pem: &str) -> Result<Self, RequestError> {
         let der = decode_pem(pem)?;
-        let (rest, request) = X509CertificationRequest::from_der(&der).map_err(|error| RequestError::Malformed(error.to_string()))?;
+        let (rest, request) = X509CertificationRequest::from_der(&der)
+            .map_err(|error| RequestError::Malformed(error.to_string()))?;
         if !rest.is_empty() {
             return Err(RequestError::Malformed("trailing data".into()));
         }
-        request.verify_signature().map_err(|error| RequestError::InvalidSignature(error.to_string()))?;
+        request
+            .verify_signature()
+            .map_err(|error| RequestError::InvalidSignature(error.to_string()))?;
         let info = &request.certification_request_info;
         // kubectl shows the approver the last common name, but the certificate would authenticate
         // as the first.
@@ -80,8 +83,19 @@ impl Request {
             return Err(RequestError::MultipleCommonNames);
         }
         let mut names = Names {
-            user: info.subject.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
-            groups: info.subject.iter_organization().filter_map(|name| name.as_str().ok()).map(str::to_owned).collect(),
+            user: info
+                .subject
+                .iter_common_name()
+                .next()
+                .and_then(|name| name.as_str().ok())
+                .unwrap_or_default()
+                .to_owned(),
+            groups: info
+                .subject
+                .iter_organization()
+                .filter_map(|name| name.as_str().ok())
+                .map(str::to_owned)
+                .collect(),
             ..Names::default()
         };
         for extension in request.requested_extensions().into_iter().flatten() {
@@ -89,7 +103,11 @@ impl Request {
                 alternative.general_names.iter().for_each(|name| names.add(name));
             }
         }
-        Ok(Request { names, subject: info.subject.as_raw().to_vec(), public_key: info.subject_pki.raw.to_vec() })
+        Ok(Request {
+            names,
+            subject: info.subject.as_raw().to_vec(),
+            public_key: info.subject_pki.raw.to_vec(),
+        })
     }
 }
 
@@ -98,8 +116,11 @@ impl Names {
         match name {
             GeneralName::DNSName(name) => self.dns.push((*name).to_owned()),
             GeneralName::IPAddress(bytes) => {
-                let ipv4 = <[u8; 4]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
-                let address = ipv4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv6Addr::from(bytes))));
+                let ipv4 =
+                    <[u8; 4]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
+                let address = ipv4.or_else(|_| {
+                    <[u8; 16]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv6Addr::from(bytes)))
+                });
                 match address {
                     Ok(address) => self.addresses.push(address),
                     Err(_) => self.has_other_sans = true,
@@ -127,8 +148,8 @@ fn decode_pem(pem: &str) -> Result<Vec<u8>, RequestError> {
 mod tests {
     use super::*;
 
-    /// From `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/O=system:nodes/CN=system:node:n1" -addext
-    /// "subjectAltName=DNS:n1,IP:10.0.0.7"`.
+    /// From `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj
+    /// "/O=system:nodes/CN=system:node:n1" -addext "subjectAltName=DNS:n1,IP:10.0.0.7"`.
     const FROM_OPENSSL: &str = include_str!("request_from_openssl.pem");
 
     #[test]

@@ -55,8 +55,12 @@ impl Token {
     /// Parses a token of the form `abcdef.0123456789abcdef`.
     pub fn parse(text: &str) -> Option<Self> {
         let (id, secret) = text.split_once('.')?;
-        let is_valid = |part: &str, length| part.len() == length && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-        (is_valid(id, ID_LENGTH) && is_valid(secret, SECRET_LENGTH)).then(|| Token { id: id.into(), secret: secret.into() })
+        let is_valid = |part: &str, length| {
+            part.len() == length
+                && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
+        };
+        (is_valid(id, ID_LENGTH) && is_valid(secret, SECRET_LENGTH))
+            .then(|| Token { id: id.into(), secret: secret.into() })
     }
 
     fn key(&self) -> hmac::Key {
@@ -78,10 +82,15 @@ impl Token {
     pub fn verify(&self, content: &str, signature: &str) -> bool {
         let parts: Vec<&str> = signature.split('.').collect();
         let [header, "", tag] = parts.as_slice() else { return false };
-        let decoded = URL_SAFE_NO_PAD.decode(header).ok().and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
+        let decoded = URL_SAFE_NO_PAD
+            .decode(header)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
         let (Some(decoded), Ok(tag)) = (decoded, URL_SAFE_NO_PAD.decode(tag)) else { return false };
         let text = format!("{header}.{}", URL_SAFE_NO_PAD.encode(content));
-        decoded["alg"] == "HS256" && decoded["kid"] == self.id.as_str() && hmac::verify(&self.key(), text.as_bytes(), &tag).is_ok()
+        decoded["alg"] == "HS256"
+            && decoded["kid"] == self.id.as_str()
+            && hmac::verify(&self.key(), text.as_bytes(), &tag).is_ok()
     }
 
     /// Compares two tokens in constant time.
@@ -137,18 +146,21 @@ impl BootstrapToken {
             let bytes = secret["data"][name].as_str().and_then(|text| STANDARD.decode(text).ok());
             bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
         };
-        let token = Token::parse(&format!("{}.{}", text("token-id"), text("token-secret"))).ok_or(SecretError::MalformedToken)?;
+        let token = Token::parse(&format!("{}.{}", text("token-id"), text("token-secret")))
+            .ok_or(SecretError::MalformedToken)?;
         if meta::name(secret) != format!("{SECRET_PREFIX}{}", token.id) {
             return Err(SecretError::NameMismatch);
         }
         let expires = match text("expiration") {
             time if time.is_empty() => None,
-            time => {
-                Some(time.parse::<Timestamp>().map_err(|error| SecretError::InvalidExpiration { value: time, reason: error.to_string() })?)
-            }
+            time => Some(time.parse::<Timestamp>().map_err(|error| {
+                SecretError::InvalidExpiration { value: time, reason: error.to_string() }
+            })?),
         };
         let mut groups = vec![GROUP.to_owned()];
-        for group in text("auth-extra-groups").split(',').map(str::trim).filter(|group| !group.is_empty()) {
+        for group in
+            text("auth-extra-groups").split(',').map(str::trim).filter(|group| !group.is_empty())
+        {
             if !is_valid_group(group) {
                 return Err(SecretError::InvalidGroup(group.to_owned()));
             }
@@ -174,13 +186,22 @@ impl BootstrapToken {
 /// ending in a letter or digit.
 pub fn is_valid_group(group: &str) -> bool {
     const MAX_LENGTH: usize = 256;
-    let Some(rest) = group.strip_prefix(GROUP).and_then(|rest| rest.strip_prefix(':')) else { return false };
+    let Some(rest) = group.strip_prefix(GROUP).and_then(|rest| rest.strip_prefix(':')) else {
+        return false;
+    };
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    rest.len() <= MAX_LENGTH && rest.bytes().all(|byte| is_alphanumeric(byte) || byte == b':' || byte == b'-') && rest.bytes().last().is_some_and(is_alphanumeric)
+    rest.len() <= MAX_LENGTH
+        && rest.bytes().all(|byte| is_alphanumeric(byte) || byte == b':' || byte == b'-')
+        && rest.bytes().last().is_some_and(is_alphanumeric)
 }
 
 /// Builds the Secret for a new token.
-pub fn build_secret(token: &Token, expires: Option<Timestamp>, extra_groups: &[String], description: &str) -> Value {
+pub fn build_secret(
+    token: &Token,
+    expires: Option<Timestamp>,
+    extra_groups: &[String],
+    description: &str,
+) -> Value {
     let mut data = json!({
         "token-id": token.id, "token-secret": token.secret,
         "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
@@ -208,14 +229,22 @@ mod tests {
     #[test]
     fn parses_and_compares_tokens() {
         assert!(Token::parse("abcdef.0123456789abcdef").is_some());
-        for text in
-            ["", "abcdef", "abcde.0123456789abcdef", "abcdef.0123456789abcde", "Abcdef.0123456789abcdef", "abcdef.0123456789abcdef.x"]
-        {
+        for text in [
+            "",
+            "abcdef",
+            "abcde.0123456789abcdef",
+            "abcdef.0123456789abcde",
+            "Abcdef.0123456789abcdef",
+            "abcdef.0123456789abcdef.x",
+        ] {
             assert!(Token::parse(text).is_none(), "{text}");
         }
         let token = Token::parse("abcdef.0123456789abcdef").unwrap();
         assert_eq!(format!("{token:?}"), "abcdef.<secret>");
-        assert!(token.constant_time_eq(&token.clone()) && !token.constant_time_eq(&Token::parse("abcdef.0123456789abcdee").unwrap()));
+        assert!(
+            token.constant_time_eq(&token.clone())
+                && !token.constant_time_eq(&Token::parse("abcdef.0123456789abcdee").unwrap())
+        );
     }
 
     #[test]
@@ -227,7 +256,9 @@ mod tests {
         assert!(!token.verify("other", &signature));
         assert!(!Token::parse("abcdef.0123456789abcdee").unwrap().verify("content", &signature));
         assert!(!Token::parse("bbcdef.0123456789abcdef").unwrap().verify("content", &signature));
-        for text in ["", "a..b", "..", &signature.replace("..", ".x."), &signature[..signature.len() - 2]] {
+        for text in
+            ["", "a..b", "..", &signature.replace("..", ".x."), &signature[..signature.len() - 2]]
+        {
             assert!(!token.verify("content", text), "{text}");
         }
     }
@@ -235,8 +266,15 @@ mod tests {
     #[test]
     fn secrets() {
         let encode = |pairs: &[(&str, &str)]| {
-            let data: piecework_json::Map = pairs.iter().map(|(name, value)| ((*name).to_owned(), json!(STANDARD.encode(value)))).collect();
-            json!({"type": SECRET_TYPE, "metadata": {"name": "bootstrap-token-abcdef", "namespace": "kube-system"}, "data": data})
+            let data: piecework_json::Map = pairs
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), json!(STANDARD.encode(value))))
+                .collect();
+            json!({
+                "type": SECRET_TYPE,
+                "metadata": {"name": "bootstrap-token-abcdef", "namespace": "kube-system"},
+                "data": data,
+            })
         };
         let plain = [("token-id", "abcdef"), ("token-secret", "0123456789abcdef")];
         let with = |extra: &[(&'static str, &'static str)]| encode(&[&plain[..], extra].concat());
@@ -246,9 +284,15 @@ mod tests {
             ("auth-extra-groups", "system:bootstrappers:a,system:bootstrappers:b-c"),
         ]))
         .unwrap();
-        assert_eq!(token.groups, ["system:bootstrappers", "system:bootstrappers:a", "system:bootstrappers:b-c"]);
+        assert_eq!(
+            token.groups,
+            ["system:bootstrappers", "system:bootstrappers:a", "system:bootstrappers:b-c"]
+        );
         assert!(token.authenticates && !token.signs);
-        assert!(!token.is_expired("2025-12-31T23:59:59Z".parse().unwrap()) && token.is_expired("2026-01-01T00:00:00Z".parse().unwrap()));
+        assert!(
+            !token.is_expired("2025-12-31T23:59:59Z".parse().unwrap())
+                && token.is_expired("2026-01-01T00:00:00Z".parse().unwrap())
+        );
         for (secret, expected) in [
             (with(&[("expiration", "soon")]), "expiration"),
             (with(&[("auth-extra-groups", "system:masters")]), "auth-extra-groups"),

@@ -25,7 +25,9 @@ const ALLOWED_LABELS: [&str; 11] = [
 pub fn may_set(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return true };
     let within = |domains: &[&str]| {
-        domains.iter().any(|suffix| domain.strip_suffix(suffix).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')))
+        domains.iter().any(|suffix| {
+            domain.strip_suffix(suffix).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        })
     };
     !within(&RESERVED_DOMAINS) || within(&ALLOWED_DOMAINS) || ALLOWED_LABELS.contains(&label)
 }

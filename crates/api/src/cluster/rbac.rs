@@ -35,7 +35,8 @@ pub fn aggregated_rules(role: &Value, all: &[&Value]) -> Option<Vec<Value>> {
 fn selected_roles<'a>(role: &Value, all: &[&'a Value]) -> Option<Vec<&'a Value>> {
     let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array()?;
     // Validation rejects malformed selectors, so they match nothing here.
-    let selectors: Vec<LabelSelector> = selectors.iter().filter_map(|selector| LabelSelector::from_object(selector).ok()).collect();
+    let selectors: Vec<LabelSelector> =
+        selectors.iter().filter_map(|selector| LabelSelector::from_object(selector).ok()).collect();
     let mut selected = all.to_vec();
     selected.retain(|other| selectors.iter().any(|selector| selector.matches(meta::labels(other))));
     selected.sort_by(|left, right| meta::name(right).cmp(meta::name(left)));
@@ -44,25 +45,53 @@ fn selected_roles<'a>(role: &Value, all: &[&'a Value]) -> Option<Vec<&'a Value>>
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn aggregates_selected_roles() {
-        let role = |name: &str, label: &str, rules: Value| json!({"metadata": {"name": name, "labels": {"to": label}}, "rules": rules});
-        let aggregate = json!({"metadata": {"name": "sum", "labels": {"to": "sum"}}, "rules": ["old"],
-            "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"to": "sum"}}, {"matchLabels": {"to": "also"}}]}});
+        let role = |name: &str, label: &str, rules: Value| {
+            json!({
+                "metadata": {"name": name, "labels": {"to": label}},
+                "rules": rules,
+            })
+        };
+        let aggregate = json!({
+            "metadata": {"name": "sum", "labels": {"to": "sum"}},
+            "rules": ["old"],
+            "aggregationRule": {
+                "clusterRoleSelectors": [
+                    {"matchLabels": {"to": "sum"}},
+                    {"matchLabels": {"to": "also"}}
+                ],
+            },
+        });
         let (b, a, c, other) = (
             role("b", "sum", json!(["2", "1"])),
             role("a", "sum", json!(["1"])),
             role("c", "also", json!(["3"])),
             role("d", "no", json!(["4"])),
         );
-        assert_eq!(aggregated_rules(&aggregate, &[&aggregate, &b, &c, &other, &a]), Some(vec![json!("1"), json!("2"), json!("3")]));
+        assert_eq!(
+            aggregated_rules(&aggregate, &[&aggregate, &b, &c, &other, &a]),
+            Some(vec![json!("1"), json!("2"), json!("3")])
+        );
         assert_eq!(aggregated_rules(&aggregate, &[]), Some(vec![]));
         assert_eq!(aggregated_rules(&a, &[&b]), None);
-        let cyclic = json!({"metadata": {"name": "ring", "labels": {"to": "also"}}, "rules": ["stale"],
-            "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"to": "sum"}}, {"matchLabels": {"to": "no"}}]}});
-        assert_eq!(aggregated_rules(&aggregate, &[&aggregate, &cyclic, &a, &other]), Some(vec![json!("1"), json!("4")]));
+        let cyclic = json!({
+            "metadata": {"name": "ring", "labels": {"to": "also"}},
+            "rules": ["stale"],
+            "aggregationRule": {
+                "clusterRoleSelectors": [
+                    {"matchLabels": {"to": "sum"}},
+                    {"matchLabels": {"to": "no"}}
+                ],
+            },
+        });
+        assert_eq!(
+            aggregated_rules(&aggregate, &[&aggregate, &cyclic, &a, &other]),
+            Some(vec![json!("1"), json!("4")])
+        );
     }
 }

@@ -5,7 +5,8 @@ pub const GIT_VERSION: &str = concat!("v1.37.0+piecework.", env!("CARGO_PKG_VERS
 
 /// Returns the major and minor version.
 pub fn release() -> (u32, u32) {
-    let mut numbers = GIT_VERSION.trim_start_matches('v').split('.').map(|number| number.parse().unwrap_or(0));
+    let mut numbers =
+        GIT_VERSION.trim_start_matches('v').split('.').map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 

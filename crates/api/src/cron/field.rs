@@ -14,9 +14,13 @@ pub(super) struct Field {
 pub(super) const MINUTES: Field = Field { low: 0, high: 59, names: &[] };
 pub(super) const HOURS: Field = Field { low: 0, high: 23, names: &[] };
 pub(super) const DAYS_OF_MONTH: Field = Field { low: 1, high: 31, names: &[] };
-pub(super) const MONTHS: Field =
-    Field { low: 1, high: 12, names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"] };
-pub(super) const DAYS_OF_WEEK: Field = Field { low: 0, high: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
+pub(super) const MONTHS: Field = Field {
+    low: 1,
+    high: 12,
+    names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
+};
+pub(super) const DAYS_OF_WEEK: Field =
+    Field { low: 0, high: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
 
 /// The values that a field matches.
 #[derive(Debug, Default)]
@@ -49,20 +53,33 @@ impl Field {
     fn parse_item(&self, item: &str) -> Result<(u64, bool), ScheduleError> {
         let parts: Vec<&str> = item.split('/').collect();
         let star = parts[0] == "*" || parts[0] == "?";
-        let (first, last) = if star { (self.low, self.high) } else { self.parse_range(parts[0], parts.len() > 1, item)? };
+        let (first, last) = if star {
+            (self.low, self.high)
+        } else {
+            self.parse_range(parts[0], parts.len() > 1, item)?
+        };
         let step = match parts[..] {
             [_] => 1,
             [_, step] => parse_number(step)?,
             _ => return Err(error("too many slashes", item)),
         };
         if first < self.low {
-            return Err(error(format!("beginning of range ({first}) below minimum ({})", self.low), item));
+            return Err(error(
+                format!("beginning of range ({first}) below minimum ({})", self.low),
+                item,
+            ));
         }
         if last > self.high {
-            return Err(error(format!("end of range ({last}) above maximum ({})", self.high), item));
+            return Err(error(
+                format!("end of range ({last}) above maximum ({})", self.high),
+                item,
+            ));
         }
         if first > last {
-            return Err(error(format!("beginning of range ({first}) beyond end of range ({last})"), item));
+            return Err(error(
+                format!("beginning of range ({first}) beyond end of range ({last})"),
+                item,
+            ));
         }
         if step == 0 {
             return Err(error("step of range should be a positive number", item));
@@ -73,7 +90,12 @@ impl Field {
     }
 
     /// Parses `N` or `A-B`. With a step, `N` means from `N` to the maximum.
-    fn parse_range(&self, range: &str, stepped: bool, item: &str) -> Result<(u64, u64), ScheduleError> {
+    fn parse_range(
+        &self,
+        range: &str,
+        stepped: bool,
+        item: &str,
+    ) -> Result<(u64, u64), ScheduleError> {
         let ends: Vec<&str> = range.split('-').collect();
         let first = self.parse_value(ends[0])?;
         match ends[..] {
@@ -95,12 +117,18 @@ impl Field {
 /// Parses a number, reproducing the errors of Go's `strconv.Atoi`.
 fn parse_number(text: &str) -> Result<u64, ScheduleError> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let parse_error = |reason: &str| error(format!("failed to parse int from {text}"), &format!("strconv.Atoi: parsing {text:?}: {reason}"));
+    let parse_error = |reason: &str| {
+        error(
+            format!("failed to parse int from {text}"),
+            &format!("strconv.Atoi: parsing {text:?}: {reason}"),
+        )
+    };
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(parse_error("invalid syntax"));
     }
     match text.parse::<i64>() {
-        Ok(number) => u64::try_from(number).map_err(|_| error(format!("negative number ({number}) not allowed"), text)),
+        Ok(number) => u64::try_from(number)
+            .map_err(|_| error(format!("negative number ({number}) not allowed"), text)),
         Err(_) => Err(parse_error("value out of range")),
     }
 }

@@ -10,9 +10,10 @@ mod zone;
 #[cfg(test)]
 mod tests;
 
-use crate::duration;
 use field::{DAYS_OF_MONTH, DAYS_OF_WEEK, HOURS, MINUTES, MONTHS};
 pub use zone::{ZoneError, find_zone, validate_zone};
+
+use crate::duration;
 
 /// Minimum `@every` interval. Shorter intervals are rounded up to it (spec/jobs.md 7.2).
 pub const MIN_INTERVAL_SECONDS: i64 = 1;
@@ -125,7 +126,11 @@ fn parse_pattern(text: &str) -> Result<Pattern, ScheduleError> {
         return Ok(Pattern::Every(every.as_secs().max(MIN_INTERVAL_SECONDS)));
     }
     if text.starts_with('@') {
-        let expansion = MACROS.iter().find(|(name, _)| *name == text).ok_or_else(|| ScheduleError::Macro(text.to_owned()))?.1;
+        let expansion = MACROS
+            .iter()
+            .find(|(name, _)| *name == text)
+            .ok_or_else(|| ScheduleError::Macro(text.to_owned()))?
+            .1;
         return parse_fields(expansion).map(Pattern::Fields);
     }
     parse_fields(text).map(Pattern::Fields)
@@ -142,5 +147,12 @@ fn parse_fields(text: &str) -> Result<Fields, ScheduleError> {
     let months = MONTHS.parse(month)?.bits;
     let days_of_week = DAYS_OF_WEEK.parse(weekday)?;
     let any_day = days_of_month.any || days_of_week.any;
-    Ok(Fields { minutes, hours, days_of_month: days_of_month.bits, months, days_of_week: days_of_week.bits, any_day })
+    Ok(Fields {
+        minutes,
+        hours,
+        days_of_month: days_of_month.bits,
+        months,
+        days_of_week: days_of_week.bits,
+        any_day,
+    })
 }

@@ -1,8 +1,9 @@
 //! Tests for schedule and time zone parsing.
 #![allow(clippy::unwrap_used)]
 
-use super::*;
 use proptest::prelude::*;
+
+use super::*;
 
 fn bits(values: impl IntoIterator<Item = u32>) -> u64 {
     values.into_iter().fold(0, |bits, value| bits | 1 << value)
@@ -65,7 +66,10 @@ fn matches_either_day_field_unless_one_is_wildcard() {
     for (day, weekday, matches) in [(13, 1, true), (12, 5, true), (13, 5, true), (12, 1, false)] {
         assert_eq!(either.day_matches(day, weekday), matches, "{day} {weekday}");
     }
-    assert!(!schedule_fields("0 0 13 * *").day_matches(12, 5) && schedule_fields("0 0 13 * *").day_matches(13, 2));
+    assert!(
+        !schedule_fields("0 0 13 * *").day_matches(12, 5)
+            && schedule_fields("0 0 13 * *").day_matches(13, 2)
+    );
 }
 
 #[test]
@@ -101,8 +105,12 @@ fn macros_and_intervals() {
 
 #[test]
 fn rejects_invalid_schedules() {
-    let number_error = |text: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing \"{text}\": invalid syntax");
-    let duration_error = |text: &str| format!("failed to parse duration @every {text}: time: invalid duration \"{text}\"");
+    let number_error = |text: &str| {
+        format!("failed to parse int from {text}: strconv.Atoi: parsing \"{text}\": invalid syntax")
+    };
+    let duration_error = |text: &str| {
+        format!("failed to parse duration @every {text}: time: invalid duration \"{text}\"")
+    };
     for (text, expected) in [
         ("", "empty spec string"),
         (" ", "expected exactly 5 fields, found 0: []"),
@@ -130,7 +138,8 @@ fn rejects_invalid_schedules() {
         ("a * * * *", &number_error("a")),
         (
             "99999999999999999999 * * * *",
-            "failed to parse int from 99999999999999999999: strconv.Atoi: parsing \"99999999999999999999\": value out of range",
+            "failed to parse int from 99999999999999999999: strconv.Atoi: parsing \
+             \"99999999999999999999\": value out of range",
         ),
         ("0 0 L * *", &number_error("L")),
         ("0 0 15W * *", &number_error("15W")),
@@ -144,13 +153,26 @@ fn rejects_invalid_schedules() {
         ("@every", "unrecognized descriptor: @every"),
         ("@every ", &duration_error("")),
         ("@every 5", "failed to parse duration @every 5: time: missing unit in duration \"5\""),
-        ("@every 5d", "failed to parse duration @every 5d: time: unknown unit \"d\" in duration \"5d\""),
-        ("@every 5 s", "failed to parse duration @every 5 s: time: unknown unit \" s\" in duration \"5 s\""),
+        (
+            "@every 5d",
+            "failed to parse duration @every 5d: time: unknown unit \"d\" in duration \"5d\"",
+        ),
+        (
+            "@every 5 s",
+            "failed to parse duration @every 5 s: time: unknown unit \" s\" in duration \"5 s\"",
+        ),
         ("@every s", &duration_error("s")),
         ("@every .s", &duration_error(".s")),
-        ("@every 1h-5m", "failed to parse duration @every 1h-5m: time: unknown unit \"h-\" in duration \"1h-5m\""),
+        (
+            "@every 1h-5m",
+            "failed to parse duration @every 1h-5m: time: unknown unit \"h-\" in duration \
+             \"1h-5m\"",
+        ),
         ("@every 2562048h", &duration_error("2562048h")),
-        ("TZ=Europe/Paris", "invalid schedule format: runtime error: slice bounds out of range [:-1]"),
+        (
+            "TZ=Europe/Paris",
+            "invalid schedule format: runtime error: slice bounds out of range [:-1]",
+        ),
         ("TZ=Nowhere 0 0 * * *", "provided bad location Nowhere: unknown time zone Nowhere"),
         ("CRON_TZ=Europe/Paris 0 0 * *", "expected exactly 5 fields, found 4: [0 0 * *]"),
     ] {
@@ -162,7 +184,10 @@ fn rejects_invalid_schedules() {
 fn parses_time_zone_prefix() {
     for text in ["TZ=Europe/Paris 0 5 * * *", "CRON_TZ=Europe/Paris   0 5 * * *"] {
         let schedule = parse(text).unwrap();
-        assert_eq!((schedule.zone.as_deref(), schedule.pattern), (Some("Europe/Paris"), parse("0 5 * * *").unwrap().pattern));
+        assert_eq!(
+            (schedule.zone.as_deref(), schedule.pattern),
+            (Some("Europe/Paris"), parse("0 5 * * *").unwrap().pattern)
+        );
         assert!(mentions_zone(text));
     }
     assert_eq!(parse("TZ=UTC @every 2m").unwrap().pattern, Pattern::Every(120));
@@ -185,24 +210,37 @@ fn zones() {
         assert_eq!(validate_zone(name), Vec::<String>::new(), "{name}");
         assert_eq!(find_zone(name).unwrap().iana_name(), Some(name));
     }
-    let explicit = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
+    let explicit =
+        "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
     assert_eq!(validate_zone(""), ["timeZone must be nil or non-empty string"]);
     assert_eq!(validate_zone("Local"), [explicit]);
     assert_eq!(validate_zone("LOCAL"), [explicit, "unknown time zone LOCAL"]);
-    for name in ["../etc/passwd", ".", "a/./b", "-5", "a//b", "Europe/", "a b", "+02:00", "abcdefghijklmno", "\u{e9}"].into_iter().chain([
-        "Europe/Atlantis",
-        "europe/paris",
-        "Utc",
-        "Etc",
-        "Zulu1",
-    ]) {
+    for name in [
+        "../etc/passwd",
+        ".",
+        "a/./b",
+        "-5",
+        "a//b",
+        "Europe/",
+        "a b",
+        "+02:00",
+        "abcdefghijklmno",
+        "\u{e9}",
+    ]
+    .into_iter()
+    .chain(["Europe/Atlantis", "europe/paris", "Utc", "Etc", "Zulu1"])
+    {
         assert_eq!(validate_zone(name), [format!("unknown time zone {name}")]);
     }
 }
 
 proptest! {
     #[test]
-    fn arbitrary_text_never_panics(text in ".*", fields in "[-0-9*?/,a-zA-Z ]{0,40}", duration in "@every [-+0-9.a-zµ]{0,24}") {
+    fn arbitrary_text_never_panics(
+        text in ".*",
+        fields in "[-0-9*?/,a-zA-Z ]{0,40}",
+        duration in "@every [-+0-9.a-zµ]{0,24}"
+    ) {
         for text in [&text, &fields, &duration] {
             let _ = parse(text);
             let _ = validate_zone(text);
@@ -210,8 +248,15 @@ proptest! {
     }
 
     #[test]
-    fn durations_in_whole_units_are_exact(hours in 0_i64..1000, minutes in 0_i64..1000, seconds in 1_i64..1000) {
+    fn durations_in_whole_units_are_exact(
+        hours in 0_i64..1000,
+        minutes in 0_i64..1000,
+        seconds in 1_i64..1000
+    ) {
         let text = format!("@every {hours}h{minutes}m{seconds}s");
-        prop_assert_eq!(parse(&text).unwrap().pattern, Pattern::Every(hours * 3600 + minutes * 60 + seconds));
+        prop_assert_eq!(
+            parse(&text).unwrap().pattern,
+            Pattern::Every(hours * 3600 + minutes * 60 + seconds)
+        );
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Lookups use the bundled IANA database, so a name means the same on every host.
 
-use jiff::tz::{TimeZone, TimeZoneDatabase};
 use std::sync::LazyLock;
+
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 /// Maximum length of a slash-separated name component.
 const MAX_COMPONENT_LENGTH: usize = 14;
@@ -30,7 +31,10 @@ pub fn validate_zone(name: &str) -> Vec<String> {
     }
     let mut errors = vec![];
     if name.eq_ignore_ascii_case("local") {
-        errors.push("timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".into());
+        errors.push(
+            "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones"
+                .into(),
+        );
     }
     // Go resolves exactly "Local" to the host's zone, so upstream does not report it as unknown.
     if name != "Local" {

@@ -35,16 +35,29 @@ impl Checker {
 
     pub(super) fn check_object(&mut self, value: Value) -> Result<Value, String> {
         match value {
-            Value::Object(map) => self.check_fields(self.root, map).map_err(|error| error.to_string()),
-            other => Err(format!("json: cannot unmarshal {} into Go value of type {}", scalars::json_kind(&other), self.root.type_name())),
+            Value::Object(map) => {
+                self.check_fields(self.root, map).map_err(|error| error.to_string())
+            }
+            other => Err(format!(
+                "json: cannot unmarshal {} into Go value of type {}",
+                scalars::json_kind(&other),
+                self.root.type_name()
+            )),
         }
     }
 
     /// Checks a map in place, because rebuilding it would cost as much as the checks.
-    fn check_fields(&mut self, definition: &'static Definition, mut map: Map) -> Result<Value, CheckError> {
+    fn check_fields(
+        &mut self,
+        definition: &'static Definition,
+        mut map: Map,
+    ) -> Result<Value, CheckError> {
         self.objects += 1;
         if self.objects > MAX_OBJECTS {
-            return Err(CheckError::Message(format!("{}: more than {MAX_OBJECTS} nested objects", self.path)));
+            return Err(CheckError::Message(format!(
+                "{}: more than {MAX_OBJECTS} nested objects",
+                self.path
+            )));
         }
         let mut first_error = None;
         map.retain(|name, value| {
@@ -57,18 +70,20 @@ impl Checker {
             }
             let length = self.enter(name);
             let keep = match field {
-                Some(field) => match self.check_value(definition, &field.field_type, value.take()) {
-                    Ok(Some(checked)) if self.keeps_empty || !field.omits(&checked) => {
-                        *value = checked;
-                        true
+                Some(field) => {
+                    match self.check_value(definition, &field.field_type, value.take()) {
+                        Ok(Some(checked)) if self.keeps_empty || !field.omits(&checked) => {
+                            *value = checked;
+                            true
+                        }
+                        Ok(_) => false,
+                        Err(mut error) => {
+                            error.push_field(name);
+                            first_error = Some(error);
+                            false
+                        }
                     }
-                    Ok(_) => false,
-                    Err(mut error) => {
-                        error.push_field(name);
-                        first_error = Some(error);
-                        false
-                    }
-                },
+                }
                 None => {
                     if self.unknown.len() < MAX_REPORTED_FIELDS {
                         self.unknown.push(self.path.clone());
@@ -85,7 +100,8 @@ impl Checker {
     /// Fast path: accepts a value that is already normalized, so it stays shared with the stored
     /// object.
     fn accept_if_normalized(&mut self, field: &Field, value: &Value) -> bool {
-        let objects = if field.omits(value) { None } else { count_if_normalized(&field.field_type, value) };
+        let objects =
+            if field.omits(value) { None } else { count_if_normalized(&field.field_type, value) };
         let objects = objects.filter(|count| self.objects + count <= MAX_OBJECTS);
         self.objects += objects.unwrap_or(0);
         objects.is_some()
@@ -93,7 +109,12 @@ impl Checker {
 
     /// Checks one value and returns `None` for null. `parent` is the enclosing type, which error
     /// messages name.
-    fn check_value(&mut self, parent: &'static Definition, expected: &Type, value: Value) -> Result<Option<Value>, CheckError> {
+    fn check_value(
+        &mut self,
+        parent: &'static Definition,
+        expected: &Type,
+        value: Value,
+    ) -> Result<Option<Value>, CheckError> {
         if value.is_null() {
             return Ok(None);
         }
@@ -103,7 +124,9 @@ impl Checker {
                 for (index, item) in list.iter_mut().enumerate() {
                     let length = self.path.len();
                     let _ = write!(self.path, "[{index}]");
-                    *item = self.check_value(parent, element, item.take())?.unwrap_or_else(|| zero_value(element));
+                    *item = self
+                        .check_value(parent, element, item.take())?
+                        .unwrap_or_else(|| zero_value(element));
                     self.path.truncate(length);
                 }
                 Ok(Some(Value::Array(list)))
@@ -111,7 +134,9 @@ impl Checker {
             (Type::Map(element), Value::Object(mut map)) => {
                 for (key, item) in map.iter_mut() {
                     let length = self.enter(key);
-                    *item = self.check_value(parent, element, item.take())?.unwrap_or_else(|| zero_value(element));
+                    *item = self
+                        .check_value(parent, element, item.take())?
+                        .unwrap_or_else(|| zero_value(element));
                     self.path.truncate(length);
                 }
                 // Drop zero times, because typed clients cannot decode null entries.
@@ -120,10 +145,14 @@ impl Checker {
                 }
                 Ok(Some(Value::Object(map)))
             }
-            (Type::Object(_) | Type::List(_) | Type::Map(_), other) => Err(mismatch(parent, scalars::json_kind(&other), expected)),
+            (Type::Object(_) | Type::List(_) | Type::Map(_), other) => {
+                Err(mismatch(parent, scalars::json_kind(&other), expected))
+            }
             (scalar, value) => scalars::check(scalar, value).map_err(|error| match error {
                 scalars::ScalarError::Mismatch(found) => mismatch(parent, &found, scalar),
-                scalars::ScalarError::Malformed(reason) => CheckError::Message(format!("{}: {reason}", self.path)),
+                scalars::ScalarError::Malformed(reason) => {
+                    CheckError::Message(format!("{}: {reason}", self.path))
+                }
             }),
         }
     }
@@ -143,12 +172,18 @@ impl Checker {
 fn count_if_normalized(expected: &Type, value: &Value) -> Option<usize> {
     match (expected, value) {
         (_, Value::Null) => None,
-        (Type::Object(id), Value::Object(map)) => map.iter().try_fold(1, |objects, (name, value)| {
-            let field = id.get().field(name).filter(|field| !field.omits(value))?;
-            Some(objects + count_if_normalized(&field.field_type, value)?)
-        }),
-        (Type::List(element), Value::Array(list)) => list.iter().map(|item| count_if_normalized(element, item)).sum(),
-        (Type::Map(element), Value::Object(map)) => map.values().map(|item| count_if_normalized(element, item)).sum(),
+        (Type::Object(id), Value::Object(map)) => {
+            map.iter().try_fold(1, |objects, (name, value)| {
+                let field = id.get().field(name).filter(|field| !field.omits(value))?;
+                Some(objects + count_if_normalized(&field.field_type, value)?)
+            })
+        }
+        (Type::List(element), Value::Array(list)) => {
+            list.iter().map(|item| count_if_normalized(element, item)).sum()
+        }
+        (Type::Map(element), Value::Object(map)) => {
+            map.values().map(|item| count_if_normalized(element, item)).sum()
+        }
         _ => scalars::is_normalized(expected, value).then_some(0),
     }
 }
@@ -180,7 +215,12 @@ impl Display for CheckError {
         match self {
             CheckError::Type { found, parent, expected, fields } => {
                 let path: Vec<&str> = fields.iter().rev().map(String::as_str).collect();
-                write!(formatter, "json: cannot unmarshal {found} into Go struct field {parent}.{} of type {expected}", path.join("."))
+                write!(
+                    formatter,
+                    "json: cannot unmarshal {found} into Go struct field {parent}.{} of type \
+                     {expected}",
+                    path.join(".")
+                )
             }
             CheckError::Message(text) => formatter.write_str(text),
         }
@@ -188,7 +228,12 @@ impl Display for CheckError {
 }
 
 fn mismatch(parent: &Definition, found: &str, expected: &Type) -> CheckError {
-    CheckError::Type { found: found.to_owned(), parent: parent.short_name().to_owned(), expected: type_name(expected), fields: Vec::new() }
+    CheckError::Type {
+        found: found.to_owned(),
+        parent: parent.short_name().to_owned(),
+        expected: type_name(expected),
+        fields: Vec::new(),
+    }
 }
 
 /// Returns the value that replaces a null list or map element.

@@ -17,7 +17,9 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Er
     Ok(parsed)
 }
 
-pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(Value, Vec<String>), D::Error> {
+pub(super) fn read<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<(Value, Vec<String>), D::Error> {
     let mut context = Context { path: Vec::new(), duplicates: Vec::new(), repeats: 0 };
     let value = Node(&mut context).deserialize(deserializer)?;
     Ok((value, context.duplicates))

@@ -37,7 +37,8 @@ pub(super) fn replace_invalid(bytes: &[u8]) -> Option<Vec<u8>> {
 /// Parses a leading `\uXXXX` escape.
 fn parse_code_unit(escape: &[u8]) -> Option<u32> {
     let digits = escape.strip_prefix(b"\\u")?.get(..4)?;
-    u32::from_str_radix(std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?, 16).ok()
+    u32::from_str_radix(std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?, 16)
+        .ok()
 }
 
 #[cfg(test)]
@@ -56,7 +57,11 @@ mod tests {
             (br#""\ud8"#, None),
         ];
         for (bytes, expected) in rows {
-            assert_eq!(replace_invalid(bytes).map(|output| String::from_utf8(output).unwrap()).as_deref(), *expected, "{bytes:?}");
+            assert_eq!(
+                replace_invalid(bytes).map(|output| String::from_utf8(output).unwrap()).as_deref(),
+                *expected,
+                "{bytes:?}"
+            );
         }
     }
 }

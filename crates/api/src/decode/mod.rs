@@ -12,11 +12,10 @@ mod scalars;
 #[cfg(test)]
 mod tests;
 
-use piecework_json::Value;
-
 pub use numbers::normalize_integers;
-pub(crate) use scalars::json_kind;
+use piecework_json::Value;
 pub use scalars::format_base64_error;
+pub(crate) use scalars::json_kind;
 
 use crate::{
     kinds::Kind,
@@ -59,11 +58,14 @@ pub fn parse_json(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     if let Some(value) = piecework_json::from_slice_strict(bytes) {
         return Ok((value, Vec::new()));
     }
-    let parsed = duplicates::parse(bytes).or_else(|error| match invalid_unicode::replace_invalid(bytes) {
-        Some(replaced) => duplicates::parse(&replaced),
-        None => Err(error),
-    });
-    parsed.map_err(|error| Status::bad_request(format!("the body of the request is not valid JSON: {error}")))
+    let parsed =
+        duplicates::parse(bytes).or_else(|error| match invalid_unicode::replace_invalid(bytes) {
+            Some(replaced) => duplicates::parse(&replaced),
+            None => Err(error),
+        });
+    parsed.map_err(|error| {
+        Status::bad_request(format!("the body of the request is not valid JSON: {error}"))
+    })
 }
 
 /// Like [`parse_json`], for any deserializer that passes duplicate keys through.
@@ -71,7 +73,9 @@ pub fn parse_json(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
 /// # Errors
 ///
 /// Returns the deserializer's error.
-pub fn parse_with<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<(Value, Vec<String>), D::Error> {
+pub fn parse_with<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<(Value, Vec<String>), D::Error> {
     duplicates::read(deserializer)
 }
 
@@ -84,7 +88,12 @@ pub fn parse_with<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<(
 ///
 /// Returns a 400 status for a mismatched `apiVersion`, `kind` or field type, and in strict mode for
 /// unknown or duplicate fields.
-pub fn object(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValidation) -> Result<Decoded, Status> {
+pub fn object(
+    kind: &Kind,
+    value: Value,
+    duplicates: Vec<String>,
+    mode: FieldValidation,
+) -> Result<Decoded, Status> {
     decode_kind(kind, value, duplicates, mode, EmptyValues::Drop)
 }
 
@@ -94,7 +103,12 @@ pub fn object(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldVal
 /// # Errors
 ///
 /// Fails in the same cases as [`object`].
-pub fn configuration(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValidation) -> Result<Decoded, Status> {
+pub fn configuration(
+    kind: &Kind,
+    value: Value,
+    duplicates: Vec<String>,
+    mode: FieldValidation,
+) -> Result<Decoded, Status> {
     decode_kind(kind, value, duplicates, mode, EmptyValues::Keep)
 }
 
@@ -105,14 +119,25 @@ enum EmptyValues {
     Keep,
 }
 
-fn decode_kind(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValidation, empty: EmptyValues) -> Result<Decoded, Status> {
+fn decode_kind(
+    kind: &Kind,
+    value: Value,
+    duplicates: Vec<String>,
+    mode: FieldValidation,
+    empty: EmptyValues,
+) -> Result<Decoded, Status> {
     let Some(definition) = schema::definition(kind.definition) else {
-        return Err(Status::failure(500, "InternalError", format!("Internal error occurred: no schema for {}", kind.definition)));
+        return Err(Status::failure(
+            500,
+            "InternalError",
+            format!("Internal error occurred: no schema for {}", kind.definition),
+        ));
     };
     let mut value = value;
     let Some(map) = value.as_object_mut() else {
         return Err(Status::bad_request(format!(
-            "{} in version \"{}\" cannot be handled as a {}: json: cannot unmarshal {} into Go value of type {}",
+            "{} in version \"{}\" cannot be handled as a {}: json: cannot unmarshal {} into Go \
+             value of type {}",
             kind.kind,
             kind.version,
             kind.kind,
@@ -125,12 +150,14 @@ fn decode_kind(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldVa
     let given_version = get_or_set_type_field(map, "apiVersion", &expected)?;
     if given_version != expected {
         return Err(Status::bad_request(format!(
-            "the API version in the data ({given_version}) does not match the expected API version ({expected})"
+            "the API version in the data ({given_version}) does not match the expected API \
+             version ({expected})"
         )));
     }
     if given_kind != kind.kind {
         return Err(Status::bad_request(format!(
-            "{given_kind} in version \"{}\" cannot be handled as a {}: the kind in the data ({given_kind}) does not match the expected kind ({})",
+            "{given_kind} in version \"{}\" cannot be handled as a {}: the kind in the data \
+             ({given_kind}) does not match the expected kind ({})",
             kind.version, kind.kind, kind.kind
         )));
     }
@@ -143,12 +170,28 @@ fn decode_kind(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldVa
 ///
 /// Returns a 400 status if the value does not match the schema, or 500 if the definition is
 /// unknown.
-pub fn by_definition(definition: &str, value: Value, mode: FieldValidation) -> Result<Value, Status> {
+pub fn by_definition(
+    definition: &str,
+    value: Value,
+    mode: FieldValidation,
+) -> Result<Value, Status> {
     let Some(definition) = schema::definition(definition) else {
-        return Err(Status::failure(500, "InternalError", format!("Internal error occurred: no schema for {definition}")));
+        return Err(Status::failure(
+            500,
+            "InternalError",
+            format!("Internal error occurred: no schema for {definition}"),
+        ));
     };
     let version = definition.name.rsplit('.').nth(1).unwrap_or("v1");
-    check_schema(definition, (definition.short_name(), version), value, Vec::new(), mode, EmptyValues::Drop).map(|decoded| decoded.object)
+    check_schema(
+        definition,
+        (definition.short_name(), version),
+        value,
+        Vec::new(),
+        mode,
+        EmptyValues::Drop,
+    )
+    .map(|decoded| decoded.object)
 }
 
 fn check_schema(
@@ -161,20 +204,27 @@ fn check_schema(
 ) -> Result<Decoded, Status> {
     let prefix = || format!("{kind} in version \"{version}\" cannot be handled as a {kind}");
     let mut checker = check::Checker::new(definition, empty == EmptyValues::Keep);
-    let object = checker.check_object(value).map_err(|error| Status::bad_request(format!("{}: {error}", prefix())))?;
+    let object = checker
+        .check_object(value)
+        .map_err(|error| Status::bad_request(format!("{}: {error}", prefix())))?;
     let unknown = checker.into_unknown();
     if mode == FieldValidation::Ignore {
         return Ok(Decoded { object, warnings: Vec::new(), unknown });
     }
     // Skip duplicates inside unknown fields, which are dropped entirely.
-    let known_duplicates = duplicates.iter().filter(|path| !unknown.iter().any(|field| is_at_or_below(path, field)));
+    let known_duplicates =
+        duplicates.iter().filter(|path| !unknown.iter().any(|field| is_at_or_below(path, field)));
     let reports: Vec<String> = known_duplicates
         .map(|path| format!("duplicate field \"{path}\""))
         .chain(unknown.iter().map(|path| format!("unknown field \"{path}\"")))
         .take(MAX_REPORTED_FIELDS)
         .collect();
     if mode == FieldValidation::Strict && !reports.is_empty() {
-        return Err(Status::bad_request(format!("{}: strict decoding error: {}", prefix(), reports.join(", "))));
+        return Err(Status::bad_request(format!(
+            "{}: strict decoding error: {}",
+            prefix(),
+            reports.join(", ")
+        )));
     }
     Ok(Decoded { object, warnings: reports, unknown })
 }
@@ -185,14 +235,19 @@ fn is_at_or_below(path: &str, ancestor: &str) -> bool {
 
 /// Reads `apiVersion` or `kind`, setting it if absent, null or empty. Returns a 400 status if it is
 /// not a string.
-fn get_or_set_type_field(map: &mut piecework_json::Map, key: &str, expected: &str) -> Result<String, Status> {
+fn get_or_set_type_field(
+    map: &mut piecework_json::Map,
+    key: &str,
+    expected: &str,
+) -> Result<String, Status> {
     match map.get(key) {
         Some(Value::String(text)) if !text.is_empty() => return Ok(text.to_string()),
         None | Some(Value::Null | Value::String(_)) => {}
         Some(other) => {
             let kind = scalars::json_kind(other);
             return Err(Status::bad_request(format!(
-                "couldn't get version/kind; json parse error: json: cannot unmarshal {kind} into Go struct field .{key} of type string"
+                "couldn't get version/kind; json parse error: json: cannot unmarshal {kind} into \
+                 Go struct field .{key} of type string"
             )));
         }
     }

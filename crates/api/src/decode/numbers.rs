@@ -11,7 +11,8 @@ const LIMIT: f64 = 9_223_372_036_854_775_808.0;
 pub fn normalize_integers(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
-            let integral = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < LIMIT);
+            let integral =
+                number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < LIMIT);
             if let Some(float) = integral {
                 *number = Number::from(float as i64);
             }

@@ -1,8 +1,7 @@
 //! Checks and normalizes non-null scalars: numbers, times, quantities and base64. The zero time
 //! normalizes to `None`.
 
-use base64::engine::general_purpose::STANDARD;
-use base64::{DecodeError, Engine};
+use base64::{DecodeError, Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use piecework_json::{Text, Value};
 
@@ -49,7 +48,9 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Scal
         (Type::Any, value) if exceeds_depth(&value, MAX_FREE_FORM_DEPTH) => {
             Err(ScalarError::Malformed(format!("nested more than {MAX_FREE_FORM_DEPTH} deep")))
         }
-        (Type::String, value @ Value::String(_)) | (Type::Bool, value @ Value::Bool(_)) | (Type::Any, value) => Ok(Some(value)),
+        (Type::String, value @ Value::String(_))
+        | (Type::Bool, value @ Value::Bool(_))
+        | (Type::Any, value) => Ok(Some(value)),
         (Type::Int32 | Type::IntOrString, value @ Value::Number(_)) => {
             if value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()) {
                 Ok(Some(value))
@@ -69,16 +70,24 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Scal
         (Type::Quantity, Value::String(text)) => check_quantity(text),
         (Type::Quantity, Value::Number(number)) => check_quantity(number.to_string().into()),
         (Type::Bytes, Value::String(text)) => check_bytes(text),
-        (Type::Time, Value::String(text)) => check_time(text, "%Y-%m-%dT%H:%M:%SZ", b"0000-00-00T00:00:00Z"),
-        (Type::MicroTime, Value::String(text)) => check_time(text, "%Y-%m-%dT%H:%M:%S.%6fZ", b"0000-00-00T00:00:00.000000Z"),
+        (Type::Time, Value::String(text)) => {
+            check_time(text, "%Y-%m-%dT%H:%M:%SZ", b"0000-00-00T00:00:00Z")
+        }
+        (Type::MicroTime, Value::String(text)) => {
+            check_time(text, "%Y-%m-%dT%H:%M:%S.%6fZ", b"0000-00-00T00:00:00.000000Z")
+        }
         (_, value) => Err(ScalarError::Mismatch(json_kind(&value).to_owned())),
     }
 }
 
 fn exceeds_depth(value: &Value, max_depth: usize) -> bool {
     match value {
-        Value::Array(list) => max_depth == 0 || list.iter().any(|item| exceeds_depth(item, max_depth - 1)),
-        Value::Object(map) => max_depth == 0 || map.iter().any(|(_, item)| exceeds_depth(item, max_depth - 1)),
+        Value::Array(list) => {
+            max_depth == 0 || list.iter().any(|item| exceeds_depth(item, max_depth - 1))
+        }
+        Value::Object(map) => {
+            max_depth == 0 || map.iter().any(|(_, item)| exceeds_depth(item, max_depth - 1))
+        }
         _ => false,
     }
 }
@@ -90,13 +99,16 @@ fn check_quantity(text: Text) -> Result<Option<Value>, ScalarError> {
     }
     match crate::quantity::canonical(text.trim()) {
         Ok(canonical) => Ok(Some(Value::from(canonical))),
-        Err(error) => Err(ScalarError::Malformed(format!("unable to parse quantity \"{text}\": {error}"))),
+        Err(error) => {
+            Err(ScalarError::Malformed(format!("unable to parse quantity \"{text}\": {error}")))
+        }
     }
 }
 
 /// Checks padded base64 and removes line breaks.
 fn check_bytes(text: Text) -> Result<Option<Value>, ScalarError> {
-    let compact = if text.contains(['\n', '\r']) { text.replace(['\n', '\r'], "").into() } else { text };
+    let compact =
+        if text.contains(['\n', '\r']) { text.replace(['\n', '\r'], "").into() } else { text };
     match STANDARD.decode(&compact) {
         Ok(_) => Ok(Some(Value::String(compact))),
         Err(error) => Err(ScalarError::Malformed(format_base64_error(&compact, &error))),
@@ -118,14 +130,17 @@ fn check_time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value
     if matches_pattern(text.as_bytes(), canonical) && is_trivially_valid_time(text.as_bytes()) {
         return Ok(Some(Value::String(text)));
     }
-    let malformed = || ScalarError::Malformed(format!("parsing time \"{text}\" as RFC 3339 failed"));
+    let malformed =
+        || ScalarError::Malformed(format!("parsing time \"{text}\" as RFC 3339 failed"));
     if !looks_like_rfc_3339(text.as_bytes()) {
         return Err(malformed());
     }
     let timestamp: Timestamp = text
         .parse()
         .ok()
-        .filter(|time: &Timestamp| time.as_nanosecond() >= i128::from(EARLIEST_SECONDS) * 1_000_000_000)
+        .filter(|time: &Timestamp| {
+            time.as_nanosecond() >= i128::from(EARLIEST_SECONDS) * 1_000_000_000
+        })
         .ok_or_else(malformed)?;
     if timestamp.as_second() == ZERO_TIME_SECONDS {
         return Ok(None);
@@ -136,19 +151,28 @@ fn check_time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value
 /// Returns true if a canonically formatted time is valid without full parsing. Leap days, leap
 /// seconds and distant years are left to the parser.
 fn is_trivially_valid_time(text: &[u8]) -> bool {
-    let [month, day, hour, minute, second] = [5, 8, 11, 14, 17].map(|offset| (text[offset] - b'0') * 10 + (text[offset + 1] - b'0'));
+    let [month, day, hour, minute, second] =
+        [5, 8, 11, 14, 17].map(|offset| (text[offset] - b'0') * 10 + (text[offset + 1] - b'0'));
     let days = match month {
         2 => 28,
         4 | 6 | 9 | 11 => 30,
         1..=12 => 31,
         _ => 0,
     };
-    matches!(text[0], b'1' | b'2') && (1..=days).contains(&day) && hour < 24 && minute < 60 && second < 60
+    matches!(text[0], b'1' | b'2')
+        && (1..=days).contains(&day)
+        && hour < 24
+        && minute < 60
+        && second < 60
 }
 
 /// Returns true if `text` matches `pattern`, in which `0` stands for any digit.
 fn matches_pattern(text: &[u8], pattern: &[u8]) -> bool {
-    text.len() == pattern.len() && text.iter().zip(pattern).all(|(byte, p)| if *p == b'0' { byte.is_ascii_digit() } else { byte == p })
+    text.len() == pattern.len()
+        && text
+            .iter()
+            .zip(pattern)
+            .all(|(byte, p)| if *p == b'0' { byte.is_ascii_digit() } else { byte == p })
 }
 
 /// Checks strict RFC 3339 syntax. `jiff` also accepts spaces, zone names and short offsets, which

@@ -28,7 +28,10 @@ fn unknown_and_duplicate_fields_by_mode() {
             r#"{"spec":{"template":{"spec":{"containers":[{"foo":{"a":1,"a":2}}]}}},"x":null}"#,
             &["unknown field \"spec.template.spec.containers[0].foo\"", "unknown field \"x\""],
         ),
-        (r#"{"metadata":{"labels":{"a":"1","a":"2"}}}"#, &["duplicate field \"metadata.labels.a\""]),
+        (
+            r#"{"metadata":{"labels":{"a":"1","a":"2"}}}"#,
+            &["duplicate field \"metadata.labels.a\""],
+        ),
         (r#"{"Spec":{}}"#, &["unknown field \"Spec\""]),
     ];
     for (body, reports) in rows {
@@ -36,18 +39,26 @@ fn unknown_and_duplicate_fields_by_mode() {
         assert_eq!(error.code, 400);
         assert_eq!(
             error.message,
-            format!("Job in version \"v1\" cannot be handled as a Job: strict decoding error: {}", reports.join(", "))
+            format!(
+                "Job in version \"v1\" cannot be handled as a Job: strict decoding error: {}",
+                reports.join(", ")
+            )
         );
         let warned = decode(body, FieldValidation::Warn).unwrap();
         assert_eq!(warned.warnings, *reports);
         let ignored = decode(body, FieldValidation::Ignore).unwrap();
         assert!(ignored.warnings.is_empty());
         assert_eq!(ignored.object, warned.object);
-        assert!(!ignored.object.to_string().contains("foo") && !ignored.object.to_string().contains("bogus"));
+        assert!(
+            !ignored.object.to_string().contains("foo")
+                && !ignored.object.to_string().contains("bogus")
+        );
     }
     // The last duplicate wins.
     assert_eq!(
-        decode(r#"{"spec":{"suspend":true,"suspend":false}}"#, FieldValidation::Ignore).unwrap().object["spec"]["suspend"],
+        decode(r#"{"spec":{"suspend":true,"suspend":false}}"#, FieldValidation::Ignore)
+            .unwrap()
+            .object["spec"]["suspend"],
         json!(false)
     );
 }
@@ -55,14 +66,20 @@ fn unknown_and_duplicate_fields_by_mode() {
 #[test]
 fn type_errors_include_path() {
     let rows = [
-        (r#"{"spec":{"parallelism":"3"}}"#, "json: cannot unmarshal string into Go struct field JobSpec.spec.parallelism of type int32"),
+        (
+            r#"{"spec":{"parallelism":"3"}}"#,
+            "json: cannot unmarshal string into Go struct field JobSpec.spec.parallelism of type \
+             int32",
+        ),
         (
             r#"{"spec":{"parallelism":1.5}}"#,
-            "json: cannot unmarshal number 1.5 into Go struct field JobSpec.spec.parallelism of type int32",
+            "json: cannot unmarshal number 1.5 into Go struct field JobSpec.spec.parallelism of \
+             type int32",
         ),
         (
             r#"{"spec":{"parallelism":3000000000}}"#,
-            "json: cannot unmarshal number 3000000000 into Go struct field JobSpec.spec.parallelism of type int32",
+            "json: cannot unmarshal number 3000000000 into Go struct field \
+             JobSpec.spec.parallelism of type int32",
         ),
         (
             r#"{"spec":{"activeDeadlineSeconds":18446744073709551615}}"#,
@@ -70,23 +87,47 @@ fn type_errors_include_path() {
         ),
         (
             r#"{"metadata":{"labels":{"a":true}}}"#,
-            "json: cannot unmarshal bool into Go struct field ObjectMeta.metadata.labels of type string",
+            "json: cannot unmarshal bool into Go struct field ObjectMeta.metadata.labels of type \
+             string",
         ),
         (
             r#"{"metadata":{"labels":["a"]}}"#,
-            "cannot unmarshal array into Go struct field ObjectMeta.metadata.labels of type map[string]string",
+            "cannot unmarshal array into Go struct field ObjectMeta.metadata.labels of type \
+             map[string]string",
         ),
-        (r#"{"spec":[]}"#, "json: cannot unmarshal array into Go struct field Job.spec of type v1.JobSpec"),
+        (
+            r#"{"spec":[]}"#,
+            "json: cannot unmarshal array into Go struct field Job.spec of type v1.JobSpec",
+        ),
         (
             r#"{"spec":{"template":{"spec":{"containers":{}}}}}"#,
-            "cannot unmarshal object into Go struct field PodSpec.spec.template.spec.containers of type []v1.Container",
+            "cannot unmarshal object into Go struct field PodSpec.spec.template.spec.containers \
+             of type []v1.Container",
         ),
-        (r#"{"spec":{"template":{"spec":{"containers":[1]}}}}"#, "PodSpec.spec.template.spec.containers of type v1.Container"),
-        (r#"{"metadata":{"creationTimestamp":"yesterday"}}"#, "metadata.creationTimestamp: parsing time \"yesterday\""),
-        (r#"{"metadata":{"creationTimestamp":"2023-02-29T00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
-        (r#"{"metadata":{"creationTimestamp":"2024-04-31T00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
-        (r#"{"metadata":{"creationTimestamp":"2024-13-01T00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
-        (r#"{"metadata":{"creationTimestamp":"2024-01-01 00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
+        (
+            r#"{"spec":{"template":{"spec":{"containers":[1]}}}}"#,
+            "PodSpec.spec.template.spec.containers of type v1.Container",
+        ),
+        (
+            r#"{"metadata":{"creationTimestamp":"yesterday"}}"#,
+            "metadata.creationTimestamp: parsing time \"yesterday\"",
+        ),
+        (
+            r#"{"metadata":{"creationTimestamp":"2023-02-29T00:00:00Z"}}"#,
+            "metadata.creationTimestamp: parsing time",
+        ),
+        (
+            r#"{"metadata":{"creationTimestamp":"2024-04-31T00:00:00Z"}}"#,
+            "metadata.creationTimestamp: parsing time",
+        ),
+        (
+            r#"{"metadata":{"creationTimestamp":"2024-13-01T00:00:00Z"}}"#,
+            "metadata.creationTimestamp: parsing time",
+        ),
+        (
+            r#"{"metadata":{"creationTimestamp":"2024-01-01 00:00:00Z"}}"#,
+            "metadata.creationTimestamp: parsing time",
+        ),
         (
             r#"{"spec":{"template":{"spec":{"containers":[{"resources":{"limits":{"cpu":"lots"}}}]}}}}"#,
             "containers[0].resources.limits.cpu: unable to parse quantity \"lots\"",
@@ -100,7 +141,11 @@ fn type_errors_include_path() {
         for mode in [FieldValidation::Ignore, FieldValidation::Warn, FieldValidation::Strict] {
             let error = decode(body, mode).unwrap_err();
             assert_eq!(error.code, 400, "{body}");
-            assert!(error.message.starts_with("Job in version \"v1\" cannot be handled as a Job: "), "{}", error.message);
+            assert!(
+                error.message.starts_with("Job in version \"v1\" cannot be handled as a Job: "),
+                "{}",
+                error.message
+            );
             assert!(error.message.contains(text), "{body}: {}", error.message);
         }
     }
@@ -114,12 +159,31 @@ fn values_are_normalised() {
     let object = decode(body, FieldValidation::Strict).unwrap().object;
     assert_eq!(
         object,
-        json!({"apiVersion": "batch/v1", "kind": "Job",
-            "metadata": {"name": "pi", "deletionTimestamp": "2024-05-01T10:00:00Z", "labels": {"n": ""}},
-            "spec": {"template": {"spec": {"containers": [{"name": "a",
-                "resources": {"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "500m"}},
-                "livenessProbe": {"httpGet": {"port": "web"}}, "readinessProbe": {"tcpSocket": {"port": 80}}}]}}},
-            "status": {}})
+        json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {
+                "name": "pi",
+                "deletionTimestamp": "2024-05-01T10:00:00Z",
+                "labels": {"n": ""},
+            },
+            "spec": {
+                "template": {
+                    "spec": {
+                        "containers": [{
+                            "name": "a",
+                            "resources": {
+                                "limits": {"cpu": "2", "memory": "1Gi"},
+                                "requests": {"cpu": "500m"},
+                            },
+                            "livenessProbe": {"httpGet": {"port": "web"}},
+                            "readinessProbe": {"tcpSocket": {"port": 80}},
+                        }],
+                    },
+                },
+            },
+            "status": {},
+        })
     );
     let order: Vec<&str> = object.as_object().unwrap().keys().map(|name| name.as_str()).collect();
     assert_eq!(order, ["apiVersion", "kind", "metadata", "spec", "status"]);
@@ -134,11 +198,28 @@ fn drops_omitempty_zero_values() {
         "status":{"active":0,"ready":0}}"#;
     assert_eq!(
         decode(body, FieldValidation::Strict).unwrap().object,
-        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "pi"},
-            "spec": {"backoffLimit": 0, "suspend": false, "completionMode": "", "template": {"spec": {
-                "runtimeClassName": "", "volumes": [{"name": "v", "hostPath": {"path": "/x", "type": ""}}],
-                "containers": [{"name": "a", "env": [{"name": "A"}], "ports": [{"containerPort": 1}]}]}}},
-            "status": {"ready": 0}})
+        json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"name": "pi"},
+            "spec": {
+                "backoffLimit": 0,
+                "suspend": false,
+                "completionMode": "",
+                "template": {
+                    "spec": {
+                        "runtimeClassName": "",
+                        "volumes": [{"name": "v", "hostPath": {"path": "/x", "type": ""}}],
+                        "containers": [{
+                            "name": "a",
+                            "env": [{"name": "A"}],
+                            "ports": [{"containerPort": 1}],
+                        }],
+                    },
+                },
+            },
+            "status": {"ready": 0},
+        })
     );
 }
 
@@ -151,10 +232,21 @@ fn normalizes_times_and_base64() {
         ("renewTime", "0001-01-01T00:00:00Z", None),
     ];
     for (field, input, output) in rows {
-        let lease = by_definition("io.k8s.api.coordination.v1.Lease", json!({"spec": {field: input}}), FieldValidation::Strict).unwrap();
+        let lease = by_definition(
+            "io.k8s.api.coordination.v1.Lease",
+            json!({"spec": {field: input}}),
+            FieldValidation::Strict,
+        )
+        .unwrap();
         assert_eq!(lease["spec"][field].as_str(), output, "{input}");
     }
-    let secret = |data: &str| by_definition("io.k8s.api.core.v1.Secret", json!({"data": {"k": data}}), FieldValidation::Strict);
+    let secret = |data: &str| {
+        by_definition(
+            "io.k8s.api.core.v1.Secret",
+            json!({"data": {"k": data}}),
+            FieldValidation::Strict,
+        )
+    };
     assert_eq!(secret("aHVu\ndGVy").unwrap()["data"]["k"], "aHVudGVy");
     assert!(secret("a").unwrap_err().message.contains("data.k: illegal base64"));
 }
@@ -164,10 +256,17 @@ fn kind_and_version_must_match() {
     let rows = [
         (
             r#"{"apiVersion":"batch/v2","kind":"Job"}"#,
-            "the API version in the data (batch/v2) does not match the expected API version (batch/v1)",
+            "the API version in the data (batch/v2) does not match the expected API version \
+             (batch/v1)",
         ),
-        (r#"{"apiVersion":"batch/v1","kind":"CronJob"}"#, "CronJob in version \"v1\" cannot be handled as a Job"),
-        (r#"{"apiVersion":1}"#, "cannot unmarshal number into Go struct field .apiVersion of type string"),
+        (
+            r#"{"apiVersion":"batch/v1","kind":"CronJob"}"#,
+            "CronJob in version \"v1\" cannot be handled as a Job",
+        ),
+        (
+            r#"{"apiVersion":1}"#,
+            "cannot unmarshal number into Go struct field .apiVersion of type string",
+        ),
         (r#"[]"#, "cannot unmarshal array into Go value of type v1.Job"),
         (r#"{"a":"#, "not valid JSON"),
         (r#"{} x"#, "not valid JSON"),
@@ -179,7 +278,8 @@ fn kind_and_version_must_match() {
         assert_eq!(error.code, 400);
         assert!(error.message.contains(text), "{body}: {}", error.message);
     }
-    let filled = decode(r#"{"kind":"","apiVersion":null}"#, FieldValidation::Strict).unwrap().object;
+    let filled =
+        decode(r#"{"kind":"","apiVersion":null}"#, FieldValidation::Strict).unwrap().object;
     assert_eq!(filled, json!({"apiVersion": "batch/v1", "kind": "Job"}));
 }
 
@@ -206,7 +306,8 @@ fn any_json() -> impl Strategy<Value = Value> {
         any::<i64>().prop_map(Value::from),
         any::<f64>().prop_map(Value::from),
         "[ -~]{0,12}".prop_map(Value::from),
-        "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(Z|[+-][0-9]{2}:[0-9]{2})".prop_map(Value::from),
+        "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(Z|[+-][0-9]{2}:[0-9]{2})"
+            .prop_map(Value::from),
     ];
     let names = prop_oneof![
         prop::sample::select(vec![
@@ -235,7 +336,8 @@ fn any_json() -> impl Strategy<Value = Value> {
     leaf.prop_recursive(7, 96, 8, move |inner| {
         prop_oneof![
             prop::collection::vec(inner.clone(), 0..5).prop_map(Value::from),
-            prop::collection::vec((names.clone(), inner), 0..8).prop_map(|pairs| Value::Object(pairs.into_iter().collect())),
+            prop::collection::vec((names.clone(), inner), 0..8)
+                .prop_map(|pairs| Value::Object(pairs.into_iter().collect())),
         ]
     })
 }
@@ -244,7 +346,11 @@ proptest! {
     #[test]
     fn decoding_is_idempotent_and_never_panics(value in any_json()) {
         if let Ok(first) = by_definition(JOB, value.clone(), FieldValidation::Ignore) {
-            let second = by_definition(JOB, first.clone(), FieldValidation::Strict).expect("decoded objects have no unknown fields");
+            let second = by_definition(
+                JOB,
+                first.clone(),
+                FieldValidation::Strict
+            ).expect("decoded objects have no unknown fields");
             prop_assert_eq!(first, second);
         }
         let _ = object(job(), value, Vec::new(), FieldValidation::Warn);
@@ -255,9 +361,17 @@ proptest! {
     fn time_fast_path_matches_parser(
         text in "[1-3][0-9]{3}-[01][0-9]-[0-3][0-9]T[0-2][0-9]:[0-6][0-9]:[0-6][0-9](\\.[0-9]{6})?Z"
     ) {
-        for (expected, format) in [(Type::Time, "%Y-%m-%dT%H:%M:%SZ"), (Type::MicroTime, "%Y-%m-%dT%H:%M:%S.%6fZ")] {
-            let parsed = text.parse::<jiff::Timestamp>().ok().map(|time| Value::from(time.strftime(format).to_string()));
-            prop_assert_eq!(scalars::check(&expected, Value::from(text.clone())).ok().flatten(), parsed);
+        for (expected, format) in [
+            (Type::Time, "%Y-%m-%dT%H:%M:%SZ"),
+            (Type::MicroTime, "%Y-%m-%dT%H:%M:%S.%6fZ")
+        ] {
+            let parsed = text.parse::<jiff::Timestamp>().ok().map(
+                |time| Value::from(time.strftime(format).to_string())
+            );
+            prop_assert_eq!(
+                scalars::check(&expected, Value::from(text.clone())).ok().flatten(),
+                parsed
+            );
         }
     }
 
@@ -269,8 +383,13 @@ proptest! {
     #[test]
     fn parsing_agrees_with_the_plain_parser(value in any_json()) {
         let text = value.to_string();
-        let (parsed, duplicates) = parse_json(text.as_bytes()).expect("printed by the JSON library");
-        prop_assert_eq!(parsed, serde_json::from_str::<Value>(&text).expect("printed by the JSON library"));
+        let (parsed, duplicates) = parse_json(text.as_bytes()).expect(
+            "printed by the JSON library"
+        );
+        prop_assert_eq!(
+            parsed,
+            serde_json::from_str::<Value>(&text).expect("printed by the JSON library")
+        );
         prop_assert!(duplicates.is_empty());
     }
 }

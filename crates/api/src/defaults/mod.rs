@@ -9,12 +9,12 @@
 
 mod pod;
 
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use piecework_json::{Map, Text, Value, json};
 pub use pod::sync_service_account_alias;
 use pod::{apply_to_pod_spec, default_requests};
 
 use crate::{kind::Kind, quantity};
-use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
-use piecework_json::{Map, Text, Value, json};
 
 /// Default number of Job retries (spec/jobs.md 2.1).
 pub const BACKOFF_LIMIT: i64 = 6;
@@ -34,8 +34,9 @@ pub fn apply(kind: &Kind, object: &mut Value) {
 /// Fills in defaults on an update of the already defaulted `old`. This is skipped for most Pod and
 /// Job writes, which change no defaulted field.
 pub fn apply_on_update(kind: &Kind, new: &mut Value, old: &Value) {
-    let unchanged =
-        kind.strategy.defaults_only_spec_and_labels && new["spec"] == old["spec"] && new["metadata"]["labels"] == old["metadata"]["labels"];
+    let unchanged = kind.strategy.defaults_only_spec_and_labels
+        && new["spec"] == old["spec"]
+        && new["metadata"]["labels"] == old["metadata"]["labels"];
     if !unchanged {
         apply(kind, new);
     }
@@ -63,7 +64,9 @@ fn set_string(object: &mut Value, field: &str, default: &str) {
 
 /// Copies the amounts in `object[from]` that are missing from `object[to]`.
 fn copy_missing_amounts(object: &mut Value, from: &str, to: &str) {
-    let Some(amounts) = object[from].as_object().filter(|amounts| !amounts.is_empty()) else { return };
+    let Some(amounts) = object[from].as_object().filter(|amounts| !amounts.is_empty()) else {
+        return;
+    };
     let missing: Vec<(Text, Value)> = amounts
         .iter()
         .filter(|(name, _)| object[to][name.as_str()].is_null())
@@ -89,7 +92,10 @@ fn set_mode(object: &mut Value) {
     }
 }
 
-pub(crate) fn items_mut<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {
+pub(crate) fn items_mut<'a>(
+    object: &'a mut Value,
+    list: &str,
+) -> impl Iterator<Item = &'a mut Value> {
     object.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
@@ -162,12 +168,14 @@ pub(crate) fn apply_to_job(object: &mut Value) {
         set(spec, "completions", 1);
     }
     set(spec, "parallelism", 1);
-    let limit = if unset(spec, "backoffLimitPerIndex") { BACKOFF_LIMIT } else { i64::from(i32::MAX) };
+    let limit =
+        if unset(spec, "backoffLimitPerIndex") { BACKOFF_LIMIT } else { i64::from(i32::MAX) };
     set(spec, "backoffLimit", limit);
     set(spec, "completionMode", "NonIndexed");
     set(spec, "suspend", false);
     set(spec, "manualSelector", false);
-    let replacement = if unset(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
+    let replacement =
+        if unset(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
     set(spec, "podReplacementPolicy", replacement);
     apply_to_failure_policy(spec);
     if let Some(template) = spec.get_mut("template").and_then(|t| t.get_mut("spec")) {
@@ -176,11 +184,17 @@ pub(crate) fn apply_to_job(object: &mut Value) {
     // An unlabelled Job inherits its template's labels, including generated ones, so wait until
     // those exist (spec/jobs.md 2.2, 4).
     let labels = &object["spec"]["template"]["metadata"]["labels"];
-    if object["spec"]["manualSelector"] != true && labels["batch.kubernetes.io/controller-uid"].is_null() {
+    if object["spec"]["manualSelector"] != true
+        && labels["batch.kubernetes.io/controller-uid"].is_null()
+    {
         return;
     }
-    let has_labels = object["metadata"]["labels"].as_object().is_some_and(|job_labels| !job_labels.is_empty());
-    if !has_labels && labels.as_object().is_some_and(|l| !l.is_empty()) && object["metadata"].is_object() {
+    let has_labels =
+        object["metadata"]["labels"].as_object().is_some_and(|job_labels| !job_labels.is_empty());
+    if !has_labels
+        && labels.as_object().is_some_and(|l| !l.is_empty())
+        && object["metadata"].is_object()
+    {
         let labels = labels.clone();
         object["metadata"]["labels"] = labels;
     }
@@ -247,7 +261,9 @@ fn canonicalize_quantity(value: &mut Value) {
 /// `stringData` is write-only: it is merged into `data` and never stored.
 pub(crate) fn apply_to_secret(object: &mut Value) {
     set_string(object, "type", "Opaque");
-    let Some(string_data) = object.as_object_mut().and_then(|map| map.remove("stringData")) else { return };
+    let Some(string_data) = object.as_object_mut().and_then(|map| map.remove("stringData")) else {
+        return;
+    };
     for (key, text) in string_data.as_object().into_iter().flatten() {
         if let Some(text) = text.as_str() {
             set(object, "data", Map::new());
@@ -292,7 +308,9 @@ pub(crate) fn apply_to_binding(object: &mut Value) {
     if let Some(reference) = object.get_mut("roleRef").filter(|reference| reference.is_object()) {
         set_string(reference, "apiGroup", GROUP);
     }
-    for subject in items_mut(object, "subjects").filter(|subject| matches!(subject["kind"].as_str(), Some("User" | "Group"))) {
+    for subject in items_mut(object, "subjects")
+        .filter(|subject| matches!(subject["kind"].as_str(), Some("User" | "Group")))
+    {
         set_string(subject, "apiGroup", GROUP);
     }
 }
@@ -308,7 +326,10 @@ fn apply_to_service_spec(object: &mut Value) {
         set(spec, "sessionAffinityConfig", Map::new());
         let config = &mut spec["sessionAffinityConfig"];
         set(config, "clientIP", Map::new());
-        config.get_mut("clientIP").into_iter().for_each(|client| set(client, "timeoutSeconds", CLIENT_AFFINITY_SECONDS));
+        config
+            .get_mut("clientIP")
+            .into_iter()
+            .for_each(|client| set(client, "timeoutSeconds", CLIENT_AFFINITY_SECONDS));
     } else if spec["sessionAffinity"] == "None"
         && let Some(fields) = spec.as_object_mut()
     {
@@ -317,13 +338,16 @@ fn apply_to_service_spec(object: &mut Value) {
     }
     for port in items_mut(spec, "ports").filter(|port| port.is_object()) {
         set_string(port, "protocol", "TCP");
-        let unset = port["targetPort"].is_null() || port["targetPort"] == 0 || port["targetPort"] == "";
+        let unset =
+            port["targetPort"].is_null() || port["targetPort"] == 0 || port["targetPort"] == "";
         if unset && !port["port"].is_null() {
             port["targetPort"] = port["port"].clone();
         }
     }
     if spec["type"] == "ExternalName" {
-        spec.as_object_mut().into_iter().for_each(|fields| _ = fields.remove("internalTrafficPolicy"));
+        spec.as_object_mut()
+            .into_iter()
+            .for_each(|fields| _ = fields.remove("internalTrafficPolicy"));
         return;
     }
     set_string(spec, "internalTrafficPolicy", "Cluster");
@@ -334,7 +358,9 @@ fn apply_to_service_spec(object: &mut Value) {
         set_string(spec, "externalTrafficPolicy", "Cluster");
     }
     // `clusterIPs` is derived from `clusterIP`. Validation rejects setting only `clusterIPs`.
-    if let Some(address) = spec["clusterIP"].as_str().filter(|address| !address.is_empty()).map(str::to_owned) {
+    if let Some(address) =
+        spec["clusterIP"].as_str().filter(|address| !address.is_empty()).map(str::to_owned)
+    {
         set(spec, "clusterIPs", json!([address]));
         set(spec, "ipFamilies", json!(["IPv4"]));
         set_string(spec, "ipFamilyPolicy", "SingleStack");
@@ -344,7 +370,9 @@ fn apply_to_service_spec(object: &mut Value) {
 fn apply_to_conditions(object: &mut Value) {
     // Upstream keeps null, which makes Rust clients fail to decode the object and any list
     // containing it.
-    for condition in object.get_mut("status").into_iter().flat_map(|status| items_mut(status, "conditions")) {
+    for condition in
+        object.get_mut("status").into_iter().flat_map(|status| items_mut(status, "conditions"))
+    {
         set(condition, "lastTransitionTime", "1970-01-01T00:00:00Z");
     }
 }
@@ -381,7 +409,9 @@ pub(crate) fn apply_to_limit_range(object: &mut Value) {
         if item["type"] != "Container" {
             continue;
         }
-        for (from, to) in [("max", "default"), ("default", "defaultRequest"), ("min", "defaultRequest")] {
+        for (from, to) in
+            [("max", "default"), ("default", "defaultRequest"), ("min", "defaultRequest")]
+        {
             copy_missing_amounts(item, from, to);
         }
     }

@@ -4,7 +4,10 @@
 
 use piecework_json::{Map, Value, json};
 
-use super::{TERMINATION_GRACE_PERIOD_SECONDS, items_mut, normalize_quantities, set, copy_missing_amounts, set_string, canonicalize_quantity};
+use super::{
+    TERMINATION_GRACE_PERIOD_SECONDS, canonicalize_quantity, copy_missing_amounts, items_mut,
+    normalize_quantities, set, set_string,
+};
 use crate::admission::{pod_resources, quota};
 
 /// Applies defaults to the `spec` of a Pod or template.
@@ -29,8 +32,11 @@ pub(super) fn apply_to_pod_spec(spec: &mut Value) {
     for sysctl in items_mut(&mut spec["securityContext"], "sysctls") {
         set(sysctl, "value", "");
     }
-    if let Some(nodes) = spec.get_mut("affinity").and_then(|affinity| affinity.get_mut("nodeAffinity")) {
-        items_mut(nodes, "preferredDuringSchedulingIgnoredDuringExecution").for_each(|term| set(term, "preference", Map::new()));
+    if let Some(nodes) =
+        spec.get_mut("affinity").and_then(|affinity| affinity.get_mut("nodeAffinity"))
+    {
+        items_mut(nodes, "preferredDuringSchedulingIgnoredDuringExecution")
+            .for_each(|term| set(term, "preference", Map::new()));
     }
     for amounts in ["/overhead", "/resources/limits", "/resources/requests"] {
         normalize_quantities(spec.pointer_mut(amounts));
@@ -78,7 +84,11 @@ fn apply_to_container(container: &mut Value) {
         }
     }
     for hook in ["postStart", "preStop"] {
-        let Some(hook) = container.get_mut("lifecycle").and_then(|lifecycle| lifecycle.get_mut(hook)) else { continue };
+        let Some(hook) =
+            container.get_mut("lifecycle").and_then(|lifecycle| lifecycle.get_mut(hook))
+        else {
+            continue;
+        };
         hook.get_mut("httpGet").into_iter().for_each(apply_to_http_get);
         hook.get_mut("sleep").into_iter().for_each(|sleep| set(sleep, "seconds", 0));
     }
@@ -86,13 +96,20 @@ fn apply_to_container(container: &mut Value) {
 
 /// Defaults the divisor of a `resourceFieldRef`. A divisor of 0 means 1.
 fn default_divisor(source: &mut Value) {
-    let Some(field) = source.get_mut("resourceFieldRef").filter(|field| field.is_object()) else { return };
+    let Some(field) = source.get_mut("resourceFieldRef").filter(|field| field.is_object()) else {
+        return;
+    };
     set(field, "divisor", "0");
     canonicalize_quantity(&mut field["divisor"]);
 }
 
 fn apply_to_probe(probe: &mut Value) {
-    for (field, default) in [("timeoutSeconds", 1), ("periodSeconds", 10), ("successThreshold", 1), ("failureThreshold", 3)] {
+    for (field, default) in [
+        ("timeoutSeconds", 1),
+        ("periodSeconds", 10),
+        ("successThreshold", 1),
+        ("failureThreshold", 3),
+    ] {
         if probe[field] == 0 {
             probe[field] = Value::Null;
         }
@@ -119,7 +136,10 @@ fn apply_to_http_get(get: &mut Value) {
 pub(super) fn default_requests(pod_spec: &mut Value) {
     for list in ["initContainers", "containers"] {
         for container in items_mut(pod_spec, list) {
-            container.get_mut("resources").into_iter().for_each(|resources| copy_missing_amounts(resources, "limits", "requests"));
+            container
+                .get_mut("resources")
+                .into_iter()
+                .for_each(|resources| copy_missing_amounts(resources, "limits", "requests"));
         }
     }
     // With Pod-level limits, Pod-level requests default to the container totals and then to the
@@ -128,7 +148,9 @@ pub(super) fn default_requests(pod_spec: &mut Value) {
         let totals = pod_resources::container_totals(pod_spec, "requests");
         let resources = &mut pod_spec["resources"];
         set(resources, "requests", Map::new());
-        for (name, amount) in totals.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")) {
+        for (name, amount) in
+            totals.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"))
+        {
             set(&mut resources["requests"], name, quota::format_amount(name, *amount));
         }
         copy_missing_amounts(resources, "limits", "requests");
@@ -153,7 +175,9 @@ fn apply_to_volume(volume: &mut Value) {
             if let Some(source) = source.get_mut("downwardAPI") {
                 apply_to_downward_items(source);
             }
-            if let Some(token) = source.get_mut("serviceAccountToken").filter(|token| token.is_object()) {
+            if let Some(token) =
+                source.get_mut("serviceAccountToken").filter(|token| token.is_object())
+            {
                 set(token, "expirationSeconds", VOLUME_TOKEN_SECONDS);
             }
         }
@@ -161,9 +185,14 @@ fn apply_to_volume(volume: &mut Value) {
     if let Some(host) = volume.get_mut("hostPath").filter(|h| h.is_object()) {
         set(host, "type", "");
     }
-    if let Some(template) = volume.get_mut("ephemeral").and_then(|source| source.get_mut("volumeClaimTemplate")) {
+    if let Some(template) =
+        volume.get_mut("ephemeral").and_then(|source| source.get_mut("volumeClaimTemplate"))
+    {
         set(template, "metadata", Map::new());
-        template.get_mut("spec").into_iter().for_each(|claim| set_string(claim, "volumeMode", "Filesystem"));
+        template
+            .get_mut("spec")
+            .into_iter()
+            .for_each(|claim| set_string(claim, "volumeMode", "Filesystem"));
         for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
             normalize_quantities(template.pointer_mut(amounts));
         }
@@ -172,7 +201,10 @@ fn apply_to_volume(volume: &mut Value) {
         canonicalize_quantity(size);
     }
     // A volume without a source defaults to `emptyDir`.
-    if volume.as_object().is_some_and(|map| map.iter().all(|(field, value)| field == "name" || value.is_null())) {
+    if volume
+        .as_object()
+        .is_some_and(|map| map.iter().all(|(field, value)| field == "name" || value.is_null()))
+    {
         volume["emptyDir"] = json!({});
     }
 }
@@ -191,7 +223,8 @@ fn apply_to_downward_items(source: &mut Value) {
 
 /// Returns true if the reference has the tag `latest`, or neither a tag nor a digest.
 fn image_is_latest(image: &str) -> bool {
-    let (tagged, digest) = image.split_once('@').map_or((image, false), |(tagged, _)| (tagged, true));
+    let (tagged, digest) =
+        image.split_once('@').map_or((image, false), |(tagged, _)| (tagged, true));
     let last = tagged.rsplit('/').next().unwrap_or(tagged);
     match last.split_once(':') {
         Some((_, tag)) => tag == "latest",

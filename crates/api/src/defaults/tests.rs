@@ -1,9 +1,10 @@
 //! Tests for defaulting and its idempotence.
 #![allow(clippy::unwrap_used)]
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::kinds::by_kind;
-use proptest::prelude::*;
 
 fn with_defaults(api_version: &str, kind: &str, mut object: Value) -> Value {
     apply(by_kind(api_version, kind).unwrap(), &mut object);
@@ -15,26 +16,67 @@ fn example_job_defaults_match_upstream() {
     let job = with_defaults(
         "batch/v1",
         "Job",
-        json!({"metadata": {"name": "pi"}, "spec": {"backoffLimit": 4, "template": {"spec": {"restartPolicy": "Never",
-            "containers": [{"name": "pi", "image": "perl", "command": ["perl"]}]}}}}),
+        json!({
+            "metadata": {"name": "pi"},
+            "spec": {
+                "backoffLimit": 4,
+                "template": {
+                    "spec": {
+                        "restartPolicy": "Never",
+                        "containers": [{"name": "pi", "image": "perl", "command": ["perl"]}],
+                    },
+                },
+            },
+        }),
     );
     assert_eq!(
         job,
-        json!({"metadata": {"name": "pi"}, "spec": {"backoffLimit": 4, "template": {"spec": {
-                "restartPolicy": "Never",
-                "containers": [{"name": "pi", "image": "perl", "command": ["perl"], "imagePullPolicy": "Always",
-                    "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File", "resources": {}}],
-                "terminationGracePeriodSeconds": 30, "dnsPolicy": "ClusterFirst", "schedulerName": "default-scheduler", "securityContext": {}}},
-            "completions": 1, "parallelism": 1, "completionMode": "NonIndexed", "suspend": false, "manualSelector": false,
-            "podReplacementPolicy": "TerminatingOrFailed"}})
+        json!({
+            "metadata": {"name": "pi"},
+            "spec": {
+                "backoffLimit": 4,
+                "template": {
+                    "spec": {
+                        "restartPolicy": "Never",
+                        "containers": [{
+                            "name": "pi",
+                            "image": "perl",
+                            "command": ["perl"],
+                            "imagePullPolicy": "Always",
+                            "terminationMessagePath": "/dev/termination-log",
+                            "terminationMessagePolicy": "File",
+                            "resources": {},
+                        }],
+                        "terminationGracePeriodSeconds": 30,
+                        "dnsPolicy": "ClusterFirst",
+                        "schedulerName": "default-scheduler",
+                        "securityContext": {},
+                    },
+                },
+                "completions": 1,
+                "parallelism": 1,
+                "completionMode": "NonIndexed",
+                "suspend": false,
+                "manualSelector": false,
+                "podReplacementPolicy": "TerminatingOrFailed",
+            },
+        })
     );
 }
 
 #[test]
 fn sets_only_zero_values_that_clients_require() {
-    let spec = json!({"securityContext": {"sysctls": [{"name": "a"}]}, "topologySpreadConstraints": [{"maxSkew": 1}], "containers": [{
-        "resources": {"limits": {"cpu": "0.0001"}},
-        "lifecycle": {"preStop": {"sleep": {}}, "postStart": {"httpGet": {"httpHeaders": [{"name": "a"}]}}}}]});
+    let spec = json!({
+        "securityContext": {"sysctls": [{"name": "a"}]},
+        "topologySpreadConstraints": [{"maxSkew": 1}],
+        "containers": [{
+            "resources": {"limits": {"cpu": "0.0001"}},
+            "lifecycle": {
+                "preStop": {"sleep": {}},
+                "postStart": {"httpGet": {"httpHeaders": [{"name": "a"}]}},
+            },
+        }],
+    });
     let pod = with_defaults("v1", "Pod", json!({"spec": spec}));
     for (pointer, expected) in [
         ("/securityContext/sysctls/0/value", json!("")),
@@ -65,14 +107,29 @@ fn job_defaults() {
             "/spec/podFailurePolicy/rules/0/onPodConditions/0/status",
             json!("True"),
         ),
-        (json!({"template": {"metadata": {"labels": {"a": "b"}}}}), "/metadata/labels", Value::Null),
-        (json!({"manualSelector": true, "template": {"metadata": {"labels": {"a": "b"}}}}), "/metadata/labels", json!({"a": "b"})),
+        (
+            json!({"template": {"metadata": {"labels": {"a": "b"}}}}),
+            "/metadata/labels",
+            Value::Null,
+        ),
+        (
+            json!({"manualSelector": true, "template": {"metadata": {"labels": {"a": "b"}}}}),
+            "/metadata/labels",
+            json!({"a": "b"}),
+        ),
     ] {
-        let job = with_defaults("batch/v1", "Job", json!({"metadata": {"name": "j"}, "spec": spec}));
+        let job =
+            with_defaults("batch/v1", "Job", json!({"metadata": {"name": "j"}, "spec": spec}));
         assert_eq!(job.pointer(pointer).unwrap_or(&Value::Null), &expected, "{spec} {pointer}");
     }
-    let labelled = json!({"metadata": {"labels": {"own": "1"}}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
-    assert_eq!(with_defaults("batch/v1", "Job", labelled)["metadata"]["labels"], json!({"own": "1"}));
+    let labelled = json!({
+        "metadata": {"labels": {"own": "1"}},
+        "spec": {"template": {"metadata": {"labels": {"a": "b"}}}},
+    });
+    assert_eq!(
+        with_defaults("batch/v1", "Job", labelled)["metadata"]["labels"],
+        json!({"own": "1"})
+    );
 }
 
 #[test]
@@ -97,11 +154,32 @@ fn container_and_volume_details() {
     let pod = with_defaults(
         "v1",
         "Pod",
-        json!({"spec": {"serviceAccount": "me", "volumes": [{"name": "a"}, {"name": "b", "secret": {"secretName": "s"}}, {"name": "c", "hostPath": {"path": "/x"}}],
-            "containers": [{"image": "i:1", "ports": [{"containerPort": 80}],
-                "env": [{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}, {"name": "B", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}}}],
-                "resources": {"limits": {"cpu": 0.5, "memory": "1024Mi"}, "requests": {"cpu": "0.1"}},
-                "readinessProbe": {"httpGet": {"port": 80}}}]}}),
+        json!({
+            "spec": {
+                "serviceAccount": "me",
+                "volumes": [
+                    {"name": "a"},
+                    {"name": "b", "secret": {"secretName": "s"}},
+                    {"name": "c", "hostPath": {"path": "/x"}}
+                ],
+                "containers": [{
+                    "image": "i:1",
+                    "ports": [{"containerPort": 80}],
+                    "env": [
+                        {"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
+                        {
+                            "name": "B",
+                            "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}},
+                        }
+                    ],
+                    "resources": {
+                        "limits": {"cpu": 0.5, "memory": "1024Mi"},
+                        "requests": {"cpu": "0.1"},
+                    },
+                    "readinessProbe": {"httpGet": {"port": 80}},
+                }],
+            },
+        }),
     );
     let spec = &pod["spec"];
     assert_eq!(spec["serviceAccountName"], "me");
@@ -112,10 +190,22 @@ fn container_and_volume_details() {
     assert_eq!(container["ports"][0]["protocol"], "TCP");
     assert_eq!(container["env"][0]["valueFrom"]["fieldRef"]["apiVersion"], "v1");
     assert_eq!(container["env"][1]["valueFrom"]["resourceFieldRef"]["divisor"], "0");
-    assert_eq!(container["resources"], json!({"limits": {"cpu": "500m", "memory": "1Gi"}, "requests": {"cpu": "100m", "memory": "1Gi"}}));
+    assert_eq!(
+        container["resources"],
+        json!({
+            "limits": {"cpu": "500m", "memory": "1Gi"},
+            "requests": {"cpu": "100m", "memory": "1Gi"},
+        })
+    );
     assert_eq!(
         container["readinessProbe"],
-        json!({"httpGet": {"port": 80, "path": "/", "scheme": "HTTP"}, "timeoutSeconds": 1, "periodSeconds": 10, "successThreshold": 1, "failureThreshold": 3})
+        json!({
+            "httpGet": {"port": 80, "path": "/", "scheme": "HTTP"},
+            "timeoutSeconds": 1,
+            "periodSeconds": 10,
+            "successThreshold": 1,
+            "failureThreshold": 3,
+        })
     );
 }
 
@@ -133,16 +223,27 @@ fn other_kinds() {
     assert_eq!(node["status"], json!({"capacity": {"cpu": "2"}, "allocatable": {"cpu": "2"}}));
     for (affinity, config, expected) in [
         ("None", json!({"clientIP": {"timeoutSeconds": 60}}), Value::Null),
-        ("ClientIP", json!({"clientIP": {"timeoutSeconds": 60}}), json!({"clientIP": {"timeoutSeconds": 60}})),
+        (
+            "ClientIP",
+            json!({"clientIP": {"timeoutSeconds": 60}}),
+            json!({"clientIP": {"timeoutSeconds": 60}}),
+        ),
         ("ClientIP", json!({"clientIP": {}}), json!({"clientIP": {"timeoutSeconds": 10_800}})),
         ("ClientIP", json!({}), json!({"clientIP": {"timeoutSeconds": 10_800}})),
         ("ClientIP", Value::Null, json!({"clientIP": {"timeoutSeconds": 10_800}})),
     ] {
-        let service = with_defaults("v1", "Service", json!({"spec": {"sessionAffinity": affinity, "sessionAffinityConfig": config}}));
+        let service = with_defaults(
+            "v1",
+            "Service",
+            json!({"spec": {"sessionAffinity": affinity, "sessionAffinityConfig": config}}),
+        );
         assert_eq!(service["spec"]["sessionAffinityConfig"], expected, "{affinity} {config}");
     }
     let lease = json!({"metadata": {"name": "l"}});
-    assert_eq!(with_defaults("coordination.k8s.io/v1", "Lease", lease), json!({"metadata": {"name": "l"}, "spec": {}}));
+    assert_eq!(
+        with_defaults("coordination.k8s.io/v1", "Lease", lease),
+        json!({"metadata": {"name": "l"}, "spec": {}})
+    );
 }
 
 fn arbitrary_value() -> impl Strategy<Value = Value> {
@@ -192,15 +293,20 @@ fn arbitrary_value() -> impl Strategy<Value = Value> {
     leaf.prop_recursive(6, 60, 6, move |inner| {
         prop_oneof![
             prop::collection::vec(inner.clone(), 0..3).prop_map(Value::Array),
-            prop::collection::btree_map(field.clone(), inner, 0..6)
-                .prop_map(|map| Value::Object(map.into_iter().map(|(k, v)| (k.to_owned(), v)).collect())),
+            prop::collection::btree_map(field.clone(), inner, 0..6).prop_map(|map| Value::Object(
+                map.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()
+            )),
         ]
     })
 }
 
 proptest! {
     #[test]
-    fn idempotent_and_total(spec in arbitrary_value(), metadata in arbitrary_value(), status in arbitrary_value()) {
+    fn idempotent_and_total(
+        spec in arbitrary_value(),
+        metadata in arbitrary_value(),
+        status in arbitrary_value()
+    ) {
         for kind in crate::kinds::kinds() {
             let mut once = json!({"metadata": metadata, "spec": spec, "status": status});
             if !once["metadata"].is_object() { once["metadata"] = json!({"name": "n"}); }

@@ -86,14 +86,26 @@ pub struct Subresource {
 impl Kind {
     /// Returns the `apiVersion`, such as `v1` or `batch/v1`.
     pub fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.into() } else { [self.group, "/", self.version].concat() }
+        if self.group.is_empty() {
+            self.version.into()
+        } else {
+            [self.group, "/", self.version].concat()
+        }
     }
     pub(crate) fn has_api_version(&self, api_version: &str) -> bool {
-        if self.group.is_empty() { api_version == self.version } else { api_version.split_once('/') == Some((self.group, self.version)) }
+        if self.group.is_empty() {
+            api_version == self.version
+        } else {
+            api_version.split_once('/') == Some((self.group, self.version))
+        }
     }
     /// Returns the group-qualified resource name, such as `jobs.batch` or `pods`.
     pub fn qualified_resource(&self) -> String {
-        if self.group.is_empty() { self.plural.into() } else { format!("{}.{}", self.plural, self.group) }
+        if self.group.is_empty() {
+            self.plural.into()
+        } else {
+            format!("{}.{}", self.plural, self.group)
+        }
     }
     /// Returns true if objects of this kind are namespaced.
     pub fn namespaced(&self) -> bool {

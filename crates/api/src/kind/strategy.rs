@@ -1,9 +1,11 @@
 //! The hooks through which a kind customizes generic request handling.
 
-use crate::{meta, names, quantity::Quantity, status::FieldError};
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use piecework_json::{Value, json};
-use std::collections::BTreeMap;
+
+use crate::{meta, names, quantity::Quantity, status::FieldError};
 
 /// The behaviour specific to one kind. Generic code calls these hooks instead of comparing names.
 #[derive(Debug, Clone, Copy)]
@@ -89,8 +91,14 @@ pub(crate) struct QuotaEvaluator {
 /// A description of the form `DEFINITION#FIELD` refers to that field's schema description.
 pub(crate) type Column = (&'static str, &'static str, bool, &'static str);
 
-pub(crate) const NAME_COLUMN: Column = ("Name", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#name");
-const CREATED_AT_COLUMN: Column = ("Created At", "date", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp");
+pub(crate) const NAME_COLUMN: Column =
+    ("Name", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#name");
+const CREATED_AT_COLUMN: Column = (
+    "Created At",
+    "date",
+    false,
+    "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp",
+);
 
 /// Renders objects of one kind as table rows.
 #[derive(Debug, Clone, Copy)]
@@ -104,7 +112,10 @@ pub(crate) struct Printer {
 
 impl Printer {
     /// Creates a printer whose rows have no conditions.
-    pub const fn new(columns: &'static [Column], cells: fn(&Value, Timestamp) -> Vec<Value>) -> Self {
+    pub const fn new(
+        columns: &'static [Column],
+        cells: fn(&Value, Timestamp) -> Vec<Value>,
+    ) -> Self {
         Self { columns, cells, conditions: |_| None }
     }
 }

@@ -1,11 +1,13 @@
 //! Kinds that can be created but are never stored: access reviews, identity reviews and bindings
 //! (spec/api.md 4.8, 7).
 
-use super::{Kind, DEFAULT_KIND, Scope};
+use super::{DEFAULT_KIND, Kind, Scope};
 
 const CREATE_ONLY_BASE: Kind = Kind { verbs: &["create"], ..DEFAULT_KIND };
-const IDENTITY: Kind = Kind { group: "authentication.k8s.io", scope: Scope::Cluster, ..CREATE_ONLY_BASE };
-const ACCESS: Kind = Kind { group: "authorization.k8s.io", scope: Scope::Cluster, ..CREATE_ONLY_BASE };
+const IDENTITY: Kind =
+    Kind { group: "authentication.k8s.io", scope: Scope::Cluster, ..CREATE_ONLY_BASE };
+const ACCESS: Kind =
+    Kind { group: "authorization.k8s.io", scope: Scope::Cluster, ..CREATE_ONLY_BASE };
 const SELF_SUBJECT_REVIEW: Kind = Kind {
     kind: "SelfSubjectReview",
     plural: "selfsubjectreviews",
@@ -15,7 +17,13 @@ const SELF_SUBJECT_REVIEW: Kind = Kind {
 };
 
 pub(super) static CREATE_ONLY: &[Kind] = &[
-    Kind { kind: "Binding", plural: "bindings", singular: "binding", definition: "io.k8s.api.core.v1.Binding", ..CREATE_ONLY_BASE },
+    Kind {
+        kind: "Binding",
+        plural: "bindings",
+        singular: "binding",
+        definition: "io.k8s.api.core.v1.Binding",
+        ..CREATE_ONLY_BASE
+    },
     SELF_SUBJECT_REVIEW,
     Kind {
         kind: "TokenReview",

@@ -1,6 +1,6 @@
 //! Read-only kinds whose lists are always empty.
 
-use super::{Kind, DEFAULT_KIND, Scope};
+use super::{DEFAULT_KIND, Kind, Scope};
 
 /// Verbs of a read-only kind.
 const READ_VERBS: &[&str] = &["get", "list", "watch"];

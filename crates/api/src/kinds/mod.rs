@@ -8,15 +8,16 @@ mod create_only;
 mod empty;
 mod stored;
 
-pub use crate::kind::{Kind, Propagation, Scope, Strategy, Subresource};
-
-use crate::kind::DEFAULT_STRATEGY;
 use create_only::CREATE_ONLY;
 use empty::EMPTY_KINDS;
 use stored::KINDS;
 
+use crate::kind::DEFAULT_STRATEGY;
+pub use crate::kind::{Kind, Propagation, Scope, Strategy, Subresource};
+
 /// Verbs of most kinds' main resource, in discovery order (spec/api.md 3.3).
-const STANDARD_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
+const STANDARD_VERBS: &[&str] =
+    &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// Default values that each row overrides.
 const DEFAULT_KIND: Kind = Kind {
@@ -69,8 +70,9 @@ pub(crate) fn is_always_empty(api_version: &str, kind: &str) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use std::collections::BTreeSet;
+
+    use super::*;
 
     #[test]
     fn rows_are_unique_and_found_both_ways() {
@@ -97,7 +99,10 @@ mod tests {
     #[test]
     fn create_discards_client_status() {
         // Nodes register together with their status.
-        for kind in kinds().iter().filter(|kind| kind.subresource("status").is_some() && kind.kind != "Node") {
+        for kind in kinds()
+            .iter()
+            .filter(|kind| kind.subresource("status").is_some() && kind.kind != "Node")
+        {
             let mut object = piecework_json::json!({"spec": {}, "status": {"fromClient": true}});
             crate::strategy::prepare_create(kind, &mut object, jiff::Timestamp::UNIX_EPOCH);
             assert!(object["status"]["fromClient"].is_null(), "{}", kind.kind);
@@ -116,11 +121,17 @@ mod tests {
         assert_eq!(job.qualified_resource(), "jobs.batch");
         assert_eq!(job.default_propagation, Propagation::Orphan);
         let cron_job = by_kind("batch/v1", "CronJob").unwrap();
-        assert_eq!((cron_job.short_names, cron_job.default_propagation), (&["cj"][..], Propagation::Background));
+        assert_eq!(
+            (cron_job.short_names, cron_job.default_propagation),
+            (&["cj"][..], Propagation::Background)
+        );
         let pod = by_kind("v1", "Pod").unwrap();
         assert_eq!(pod.qualified_resource(), "pods");
         assert!(
-            pod.graceful && pod.subresource("log").is_some() && pod.subresource("exec").is_some() && pod.subresource("nonesuch").is_none()
+            pod.graceful
+                && pod.subresource("log").is_some()
+                && pod.subresource("exec").is_some()
+                && pod.subresource("nonesuch").is_none()
         );
         assert!(!by_kind("coordination.k8s.io/v1", "Lease").unwrap().unconditional_update);
     }

@@ -1,6 +1,6 @@
 //! The registry rows of stored kinds, in discovery order (core first).
 
-use super::{DEFAULT_STRATEGY, Kind, DEFAULT_KIND, Propagation, Scope, Strategy, Subresource};
+use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, Scope, Strategy, Subresource};
 use crate::{
     admission::{limit_range, quota},
     defaults, meta, names,
@@ -17,12 +17,14 @@ use crate::{
     },
 };
 
-const STATUS: Subresource = Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
+const STATUS: Subresource =
+    Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
 
 /// Verbs of the `proxy` subresources.
 const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
 
-const RBAC: Kind = Kind { group: "rbac.authorization.k8s.io", create_on_update: true, ..DEFAULT_KIND };
+const RBAC: Kind =
+    Kind { group: "rbac.authorization.k8s.io", create_on_update: true, ..DEFAULT_KIND };
 
 /// Field labels as in spec/api.md 6.5.
 pub(super) static KINDS: &[Kind] = &[
@@ -32,7 +34,11 @@ pub(super) static KINDS: &[Kind] = &[
         singular: "configmap",
         short_names: &["cm"],
         definition: "io.k8s.api.core.v1.ConfigMap",
-        strategy: &Strategy { validate: config::validate_config_map, printer: table::simple::CONFIG_MAP, ..DEFAULT_STRATEGY },
+        strategy: &Strategy {
+            validate: config::validate_config_map,
+            printer: table::simple::CONFIG_MAP,
+            ..DEFAULT_STRATEGY
+        },
         ..DEFAULT_KIND
     },
     Kind {
@@ -103,7 +109,10 @@ pub(super) static KINDS: &[Kind] = &[
         short_names: &["ns"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.core.v1.Namespace",
-        subresources: &[STATUS, Subresource { name: "finalize", verbs: &["update"], response_kind: None }],
+        subresources: &[
+            STATUS,
+            Subresource { name: "finalize", verbs: &["update"], response_kind: None },
+        ],
         delete_returns_object: true,
         field_labels: &[("status.phase", "/status/phase")],
         verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
@@ -126,7 +135,14 @@ pub(super) static KINDS: &[Kind] = &[
         short_names: &["no"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.core.v1.Node",
-        subresources: &[STATUS, Subresource { name: "proxy", verbs: PROXY, response_kind: Some(("", "v1", "NodeProxyOptions")) }],
+        subresources: &[
+            STATUS,
+            Subresource {
+                name: "proxy",
+                verbs: PROXY,
+                response_kind: Some(("", "v1", "NodeProxyOptions")),
+            },
+        ],
         field_labels: &[("spec.unschedulable", "/spec/unschedulable")],
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_node,
@@ -191,12 +207,36 @@ pub(super) static KINDS: &[Kind] = &[
             STATUS,
             Subresource { name: "ephemeralcontainers", ..STATUS },
             Subresource { name: "log", verbs: &["get"], response_kind: None },
-            Subresource { name: "binding", verbs: &["create"], response_kind: Some(("", "v1", "Binding")) },
-            Subresource { name: "attach", verbs: &["create", "get"], response_kind: Some(("", "v1", "PodAttachOptions")) },
-            Subresource { name: "eviction", verbs: &["create"], response_kind: Some(("policy", "v1", "Eviction")) },
-            Subresource { name: "exec", verbs: &["create", "get"], response_kind: Some(("", "v1", "PodExecOptions")) },
-            Subresource { name: "portforward", verbs: &["create", "get"], response_kind: Some(("", "v1", "PodPortForwardOptions")) },
-            Subresource { name: "proxy", verbs: PROXY, response_kind: Some(("", "v1", "PodProxyOptions")) },
+            Subresource {
+                name: "binding",
+                verbs: &["create"],
+                response_kind: Some(("", "v1", "Binding")),
+            },
+            Subresource {
+                name: "attach",
+                verbs: &["create", "get"],
+                response_kind: Some(("", "v1", "PodAttachOptions")),
+            },
+            Subresource {
+                name: "eviction",
+                verbs: &["create"],
+                response_kind: Some(("policy", "v1", "Eviction")),
+            },
+            Subresource {
+                name: "exec",
+                verbs: &["create", "get"],
+                response_kind: Some(("", "v1", "PodExecOptions")),
+            },
+            Subresource {
+                name: "portforward",
+                verbs: &["create", "get"],
+                response_kind: Some(("", "v1", "PodPortForwardOptions")),
+            },
+            Subresource {
+                name: "proxy",
+                verbs: PROXY,
+                response_kind: Some(("", "v1", "PodProxyOptions")),
+            },
         ],
         graceful: true,
         delete_returns_object: true,
@@ -262,7 +302,9 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_create: strategy::clear_status,
             prepare_update: strategy::policy::keep_released_pods,
             validate: limits::validate_resource_quota,
-            validate_status: |new, old, errors| limits::validate_resource_quota(new, Some(old), errors),
+            validate_status: |new, old, errors| {
+                limits::validate_resource_quota(new, Some(old), errors)
+            },
             printer: table::simple::RESOURCE_QUOTA,
             ..DEFAULT_STRATEGY
         },
@@ -307,7 +349,14 @@ pub(super) static KINDS: &[Kind] = &[
         categories: &["all"],
         definition: "io.k8s.api.core.v1.Service",
         create_on_update: true,
-        subresources: &[STATUS, Subresource { name: "proxy", verbs: PROXY, response_kind: Some(("", "v1", "ServiceProxyOptions")) }],
+        subresources: &[
+            STATUS,
+            Subresource {
+                name: "proxy",
+                verbs: PROXY,
+                response_kind: Some(("", "v1", "ServiceProxyOptions")),
+            },
+        ],
         delete_returns_object: true,
         field_labels: &[("spec.clusterIP", "/spec/clusterIP"), ("spec.type", "/spec/type")],
         strategy: &Strategy {
@@ -484,7 +533,9 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_binding,
             validate_name: names::path_segment,
-            validate: |new, old, errors| rbac::validate_binding(Scope::Namespaced, new, old, errors),
+            validate: |new, old, errors| {
+                rbac::validate_binding(Scope::Namespaced, new, old, errors)
+            },
             printer: table::simple::ROLE_BINDING,
             ..DEFAULT_STRATEGY
         },

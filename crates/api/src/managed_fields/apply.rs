@@ -5,24 +5,27 @@
 
 use piecework_json::{Map, Value};
 
-use super::check;
-use super::compare::compare;
-use super::conflict::Conflicts;
-use super::creation;
-use super::empty;
-use super::entries::{self, Entry, Operation};
-use super::fields_v1;
-use super::merge::merge;
-use super::owned;
-use super::remove::remove;
-use super::set::FieldSet;
-use super::shape::Shape;
-use super::{Author, FIELD, strip};
-use crate::decode::{self, FieldValidation};
-use crate::kind::Kind;
-use crate::meta;
-use crate::status::Status;
-use crate::validation::MAX_ANNOTATIONS_BYTES;
+use super::{
+    Author, FIELD, check,
+    compare::compare,
+    conflict::Conflicts,
+    creation, empty,
+    entries::{self, Entry, Operation},
+    fields_v1,
+    merge::merge,
+    owned,
+    remove::remove,
+    set::FieldSet,
+    shape::Shape,
+    strip,
+};
+use crate::{
+    decode::{self, FieldValidation},
+    kind::Kind,
+    meta,
+    status::Status,
+    validation::MAX_ANNOTATIONS_BYTES,
+};
 
 /// Manager of the fields an object had before ownership was tracked.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -45,7 +48,13 @@ pub struct ApplyResult {
 ///
 /// Returns a 400 status if a list has missing or duplicate keys, or 409 if a changed field belongs
 /// to another manager and `force` is false.
-pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<'_>, force: bool) -> Result<ApplyResult, Status> {
+pub fn apply(
+    kind: &Kind,
+    live: Option<&Value>,
+    config: &Value,
+    author: &Author<'_>,
+    force: bool,
+) -> Result<ApplyResult, Status> {
     let Some(shape) = super::root_shape(kind) else {
         return Err(Status::internal(format!("no schema for {}", kind.definition)));
     };
@@ -65,7 +74,11 @@ pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<
         if let Some(status) = creation::fields(kind, live, "status").get("f:status") {
             fields["f:status"] = status.clone();
         }
-        entries.push(Entry { manager: BEFORE_FIRST_APPLY.into(), fields, ..new_entry(kind, author, Operation::Update) });
+        entries.push(Entry {
+            manager: BEFORE_FIRST_APPLY.into(),
+            fields,
+            ..new_entry(kind, author, Operation::Update)
+        });
     }
     let live = live.unwrap_or(&empty_object);
     let mut applier = new_entry(kind, author, Operation::Apply);
@@ -109,7 +122,8 @@ pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<
         }
     }
     for other in &mut entries {
-        let touched = fields_v1::touches(&other.fields, &changed) || fields_v1::touches(&other.fields, &comparison.removed);
+        let touched = fields_v1::touches(&other.fields, &changed)
+            || fields_v1::touches(&other.fields, &comparison.removed);
         if touched {
             let mut set = other.set();
             set.subtract(&changed);
@@ -130,10 +144,12 @@ impl ApplyResult {
     /// something else changed, so repeating an apply is a no-op.
     pub fn write_managed_fields(self, new: &mut Value, old: Option<&Value>, author: &Author<'_>) {
         let ApplyResult { entries, mut applier, .. } = self;
-        let list = |applier: Entry| entries::serialize(entries.iter().cloned().chain([applier]).collect());
+        let list =
+            |applier: Entry| entries::serialize(entries.iter().cloned().chain([applier]).collect());
         let with_old_time = list(applier.clone());
         let unchanged = old.is_some_and(|old| {
-            let owners = old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new()));
+            let owners =
+                old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new()));
             super::set_managed_fields(new, owners.clone());
             owners == with_old_time && *new == *old
         });
@@ -160,11 +176,17 @@ fn restrict_to_subresource(kind: &Kind, config: &Value, author: &Author<'_>) -> 
     let mut config = config.clone();
     if let Some(map) = config.as_object_mut() {
         if matches!(author.subresource, "status" | "approval") {
-            map.retain(|name, _| matches!(name.as_str(), "apiVersion" | "kind" | "metadata" | "status"));
+            map.retain(|name, _| {
+                matches!(name.as_str(), "apiVersion" | "kind" | "metadata" | "status")
+            });
         } else if author.subresource == "ephemeralcontainers" {
-            map.retain(|name, _| matches!(name.as_str(), "apiVersion" | "kind" | "metadata" | "spec"));
+            map.retain(|name, _| {
+                matches!(name.as_str(), "apiVersion" | "kind" | "metadata" | "spec")
+            });
             let keep = |part: Option<&mut Value>, fields: &[&str]| {
-                part.and_then(Value::as_object_mut).into_iter().for_each(|part| part.retain(|name, _| fields.contains(&name.as_str())));
+                part.and_then(Value::as_object_mut)
+                    .into_iter()
+                    .for_each(|part| part.retain(|name, _| fields.contains(&name.as_str())));
             };
             keep(map.get_mut("metadata"), &["name", "namespace", "uid", "resourceVersion"]);
             keep(map.get_mut("spec"), &["ephemeralContainers"]);
@@ -178,19 +200,31 @@ fn restrict_to_subresource(kind: &Kind, config: &Value, author: &Author<'_>) -> 
 /// Refreshes an existing last-applied annotation, so that a later client-side apply diffs against
 /// the latest configuration.
 fn update_last_applied(merged: &mut Value, config: &Value) {
-    let annotations = merged.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations"));
+    let annotations =
+        merged.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations"));
     let annotation = annotations.and_then(|annotations| annotations.get_mut(LAST_APPLIED));
-    let Some(annotation) = annotation.filter(|annotation| annotation.as_str().is_some_and(|text| !text.is_empty())) else { return };
+    let Some(annotation) =
+        annotation.filter(|annotation| annotation.as_str().is_some_and(|text| !text.is_empty()))
+    else {
+        return;
+    };
     let mut config = config.clone();
-    if let Some(annotations) =
-        config.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations")).and_then(Value::as_object_mut)
+    if let Some(annotations) = config
+        .get_mut("metadata")
+        .and_then(|metadata| metadata.get_mut("annotations"))
+        .and_then(Value::as_object_mut)
     {
         annotations.remove(LAST_APPLIED);
     }
     *annotation = Value::from(format!("{config}\n"));
     // Drop an oversized annotation. Its size limit is a common reason to use server-side apply.
     let Some(annotations) = merged["metadata"]["annotations"].as_object_mut() else { return };
-    if annotations.iter().map(|(name, value)| name.len() + value.as_str().map_or(0, str::len)).sum::<usize>() > MAX_ANNOTATIONS_BYTES {
+    if annotations
+        .iter()
+        .map(|(name, value)| name.len() + value.as_str().map_or(0, str::len))
+        .sum::<usize>()
+        > MAX_ANNOTATIONS_BYTES
+    {
         annotations.remove(LAST_APPLIED);
     }
 }
@@ -198,9 +232,12 @@ fn update_last_applied(merged: &mut Value, config: &Value) {
 /// Returns the fields owned by client-side apply: those in the annotation that still match the live
 /// object.
 fn client_side_fields(kind: &Kind, live: &Value, shape: Shape) -> FieldSet {
-    let annotation = meta::annotations(live).and_then(|map| map.get(LAST_APPLIED)).and_then(Value::as_str);
+    let annotation =
+        meta::annotations(live).and_then(|map| map.get(LAST_APPLIED)).and_then(Value::as_str);
     let parsed = annotation.and_then(|text| decode::parse_json(text.as_bytes()).ok());
-    let Some(decoded) = parsed.and_then(|(value, _)| decode::object(kind, value, Vec::new(), FieldValidation::Ignore).ok()) else {
+    let Some(decoded) = parsed.and_then(|(value, _)| {
+        decode::object(kind, value, Vec::new(), FieldValidation::Ignore).ok()
+    }) else {
         return FieldSet::default();
     };
     let mut set = owned::leaves(&decoded.object, shape);
@@ -214,11 +251,18 @@ fn client_side_fields(kind: &Kind, live: &Value, shape: Shape) -> FieldSet {
 /// Builds the 400 status for a configuration that does not fit the schema.
 pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Status {
     let (namespace, name) = (meta::namespace(config), meta::name(config));
-    let object_name = if namespace.is_empty() { format!("/{name}") } else { format!("{namespace}/{name}") };
+    let object_name =
+        if namespace.is_empty() { format!("/{name}") } else { format!("{namespace}/{name}") };
     let errors = match errors {
         [one] => one.clone(),
-        many => format!("errors:\n{}", many.iter().map(|error| format!("  {error}")).collect::<Vec<_>>().join("\n")),
+        many => format!(
+            "errors:\n{}",
+            many.iter().map(|error| format!("  {error}")).collect::<Vec<_>>().join("\n")
+        ),
     };
     let (group, version) = (kind.group, kind.version);
-    Status::bad_request(format!("failed to create typed patch object ({object_name}; {group}/{version}, Kind={}): {errors}", kind.kind))
+    Status::bad_request(format!(
+        "failed to create typed patch object ({object_name}; {group}/{version}, Kind={}): {errors}",
+        kind.kind
+    ))
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use piecework_json::Value;
 
-use super::path::PathElement;
-use super::shape::{self, Shape};
+use super::{
+    path::PathElement,
+    shape::{self, Shape},
+};
 use crate::status::abbreviate;
 
 /// Maximum number of errors reported per configuration.
@@ -26,18 +28,25 @@ fn walk(value: &Value, shape: Shape, path: &str, errors: &mut Vec<String>) {
     match (shape, value) {
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
             for (name, value) in map {
-                walk(value, shape.member(name).unwrap_or(Shape::Leaf), &format!("{path}.{}", abbreviate(name)), errors);
+                walk(
+                    value,
+                    shape.member(name).unwrap_or(Shape::Leaf),
+                    &format!("{path}.{}", abbreviate(name)),
+                    errors,
+                );
             }
         }
         (Shape::ListMap { element, keys }, Value::Array(list)) => {
             let mut seen = BTreeSet::new();
             for (index, item) in list.iter().enumerate() {
-                if let Some(missing) = keys.iter().find(|key| shape::key_value(element, item, key).is_none()) {
+                if let Some(missing) =
+                    keys.iter().find(|key| shape::key_value(element, item, key).is_none())
+                {
                     report(
                         errors,
                         format_args!(
-                            "element {index}: associative list with keys has an element that omits key field {missing:?} (and doesn't have default \
-                         value)"
+                            "element {index}: associative list with keys has an element that \
+                             omits key field {missing:?} (and doesn't have default value)"
                         ),
                     );
                     continue;

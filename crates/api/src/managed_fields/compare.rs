@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use piecework_json::{Map, Value};
 
-use super::owned;
-use super::path::PathElement;
-use super::set::{FieldSet, Node};
-use super::shape::{self, Shape};
+use super::{
+    owned,
+    path::PathElement,
+    set::{FieldSet, Node},
+    shape::{self, Shape},
+};
 
 /// The paths that differ between two values.
 #[derive(Debug, Default)]
@@ -50,7 +52,11 @@ impl Difference {
 
 pub(super) fn compare(old: &Value, new: &Value, shape: Shape) -> Comparison {
     let difference = compare_values(Some(old), Some(new), shape);
-    Comparison { added: difference.added.children, modified: difference.modified.children, removed: difference.removed.children }
+    Comparison {
+        added: difference.added.children,
+        modified: difference.modified.children,
+        removed: difference.removed.children,
+    }
 }
 
 fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> Difference {
@@ -61,8 +67,12 @@ fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> Dif
         (Some(old), None) => difference.removed = owned::all_paths(old, shape),
         (Some(old), Some(new)) if old == new => {}
         (Some(old), Some(new)) => match (shape, old, new) {
-            (Shape::Struct(_) | Shape::Map(_), Value::Object(old), Value::Object(new)) => compare_maps(old, new, shape, &mut difference),
-            (Shape::ListMap { .. }, Value::Array(old), Value::Array(new)) => compare_lists(old, new, shape, &mut difference),
+            (Shape::Struct(_) | Shape::Map(_), Value::Object(old), Value::Object(new)) => {
+                compare_maps(old, new, shape, &mut difference)
+            }
+            (Shape::ListMap { .. }, Value::Array(old), Value::Array(new)) => {
+                compare_lists(old, new, shape, &mut difference)
+            }
             (Shape::Set, Value::Array(old), Value::Array(new)) => {
                 let (old, new) = (elements(old), elements(new));
                 for element in old.difference(&new) {

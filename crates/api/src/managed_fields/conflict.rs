@@ -1,7 +1,9 @@
 //! Detects apply conflicts and reports them as a 409 status (spec/api.md 6.8, "Conflict (SSA)").
 
-use super::entries::{Entry, Operation};
-use super::set::FieldSet;
+use super::{
+    entries::{Entry, Operation},
+    set::FieldSet,
+};
 use crate::status::{Cause, Details, Status};
 
 /// Conflicting fields, grouped by their current owner.
@@ -27,10 +29,17 @@ impl Conflicts {
     }
 
     pub(super) fn into_status(self) -> Status {
-        let pairs: Vec<(&str, String)> =
-            self.0.iter().flat_map(|(owner, set)| set.paths().into_iter().map(move |path| (owner.as_str(), path))).collect();
+        let pairs: Vec<(&str, String)> = self
+            .0
+            .iter()
+            .flat_map(|(owner, set)| {
+                set.paths().into_iter().map(move |path| (owner.as_str(), path))
+            })
+            .collect();
         let message = match pairs.as_slice() {
-            [(owner, path)] => format!("Apply failed with 1 conflict: conflict with {owner}: {path}"),
+            [(owner, path)] => {
+                format!("Apply failed with 1 conflict: conflict with {owner}: {path}")
+            }
             many => {
                 let lines: Vec<String> = self
                     .0

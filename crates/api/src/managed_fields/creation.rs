@@ -5,42 +5,58 @@
 
 use piecework_json::{Map, Value};
 
-use super::UNOWNED_METADATA;
-use super::fields_v1::SELF_KEY;
-use super::path::{PathElement, field_text};
-use super::shape::{self, Shape};
-use crate::kind::Kind;
-use crate::schema::{self, Definition, Type};
+use super::{
+    UNOWNED_METADATA,
+    fields_v1::SELF_KEY,
+    path::{PathElement, field_text},
+    shape::{self, Shape},
+};
+use crate::{
+    kind::Kind,
+    schema::{self, Definition, Type},
+};
 
 /// Structs that are always present and therefore never owned themselves.
 const ALWAYS_PRESENT: [&str; 5] = ["metadata", "spec", "status", "template", "jobTemplate"];
 
 /// Returns the FieldsV1 set for an object written through `subresource`.
 pub(super) fn fields(kind: &Kind, object: &Value, subresource: &str) -> Value {
-    let Some(definition) = schema::definition(kind.definition) else { return Value::Object(Map::new()) };
+    let Some(definition) = schema::definition(kind.definition) else {
+        return Value::Object(Map::new());
+    };
     let mut encoded = encode_struct(definition, object, &|name| match name {
         "apiVersion" | "kind" | "metadata" => false,
         "status" => subresource == "status" || kind.subresource("status").is_none(),
         _ => subresource != "status",
     });
     if let Some(Type::Object(id)) = definition.field("metadata").map(|field| &field.field_type) {
-        let metadata = encode_struct(id.get(), &object["metadata"], &|name| !UNOWNED_METADATA.contains(&name));
+        let metadata =
+            encode_struct(id.get(), &object["metadata"], &|name| !UNOWNED_METADATA.contains(&name));
         encoded.extend((!metadata.is_empty()).then_some(("f:metadata", Value::Object(metadata))));
     }
     Value::Object(encoded)
 }
 
 /// Encodes the fields of an always-present struct for which `is_ownable` returns true.
-fn encode_struct(definition: &'static Definition, object: &Value, is_ownable: &dyn Fn(&str) -> bool) -> Map {
+fn encode_struct(
+    definition: &'static Definition,
+    object: &Value,
+    is_ownable: &dyn Fn(&str) -> bool,
+) -> Map {
     let mut encoded = Map::new();
-    for (name, value) in object.as_object().into_iter().flatten().filter(|(name, _)| is_ownable(name)) {
+    for (name, value) in
+        object.as_object().into_iter().flatten().filter(|(name, _)| is_ownable(name))
+    {
         let Some(field) = definition.field(name) else { continue };
         let shape = Shape::from_field(field);
         let part = match &field.field_type {
             Type::Object(id) if ALWAYS_PRESENT.contains(&name.as_str()) => {
                 Some(encode_struct(id.get(), value, &|_| true)).filter(|part| !part.is_empty())
             }
-            Type::List(_) if field.required => value.as_array().filter(|list| !list.is_empty()).map(|_| encode_children(value, shape)),
+            Type::List(_) if field.required => value
+                .as_array()
+                .filter(|list| !list.is_empty())
+                .map(|_| encode_children(value, shape)),
             _ => Some(encode_value(value, shape)),
         };
         encoded.extend(part.map(|part| (field_text(name), Value::Object(part))));
@@ -63,16 +79,27 @@ fn encode_children(value: &Value, shape: Shape) -> Map {
     match (shape, value) {
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
             for (name, value) in map {
-                encoded.extend(shape.member(name).map(|inner| (field_text(name), Value::Object(encode_value(value, inner)))));
+                encoded.extend(
+                    shape
+                        .member(name)
+                        .map(|inner| (field_text(name), Value::Object(encode_value(value, inner)))),
+                );
             }
         }
         (Shape::ListMap { element, keys }, Value::Array(list)) => {
             for item in list {
-                insert_or_merge(&mut encoded, &shape::item_key(element, keys, item).text(), encode_value(item, Shape::from_type(element)));
+                insert_or_merge(
+                    &mut encoded,
+                    &shape::item_key(element, keys, item).text(),
+                    encode_value(item, Shape::from_type(element)),
+                );
             }
         }
         (Shape::Set, Value::Array(list)) => {
-            encoded.extend(list.iter().map(|item| (PathElement::value(item).text(), Value::Object(Map::new()))));
+            encoded.extend(
+                list.iter()
+                    .map(|item| (PathElement::value(item).text(), Value::Object(Map::new()))),
+            );
         }
         _ => {}
     }
@@ -100,8 +127,10 @@ fn insert_or_merge(encoded: &mut Map, name: &str, part: Map) {
 mod tests {
     use piecework_json::json;
 
-    use super::super::{compare::compare, fields_v1, strip};
-    use super::*;
+    use super::{
+        super::{compare::compare, fields_v1, strip},
+        *,
+    };
     use crate::{kinds, validation::fixtures};
 
     /// Builds an object with only the always-present fields.
@@ -123,7 +152,12 @@ mod tests {
 
     /// Builds an object with every field set and one element in each list and map.
     fn sample_object(definition: &'static Definition) -> Value {
-        definition.fields.iter().map(|field| (field.name.clone(), sample_value(&field.field_type))).collect::<Map>().into()
+        definition
+            .fields
+            .iter()
+            .map(|field| (field.name.clone(), sample_value(&field.field_type)))
+            .collect::<Map>()
+            .into()
     }
 
     fn sample_value(value_type: &'static Type) -> Value {
@@ -137,22 +171,39 @@ mod tests {
 
     #[test]
     fn matches_comparison_with_blank_object() {
-        let duplicates = json!([{"name": "A", "value": "1"}, {"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]);
+        let duplicates = json!([
+            {"name": "A", "value": "1"},
+            {"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
+        ]);
         let rows = [
             ("batch/v1", "Job", fixtures::job()),
             ("batch/v1", "CronJob", fixtures::cron_job()),
             ("v1", "Pod", fixtures::pod()),
-            ("v1", "Pod", fixtures::with(fixtures::pod(), &[("/spec/containers/0/env", duplicates)])),
+            (
+                "v1",
+                "Pod",
+                fixtures::with(fixtures::pod(), &[("/spec/containers/0/env", duplicates)]),
+            ),
             ("v1", "ConfigMap", json!({})),
         ];
-        let rows = rows.into_iter().map(|(version, kind, object)| (kinds::by_kind(version, kind).unwrap(), object));
-        let samples = kinds::kinds().iter().map(|kind| (kind, sample_object(schema::definition(kind.definition).unwrap())));
+        let rows = rows
+            .into_iter()
+            .map(|(version, kind, object)| (kinds::by_kind(version, kind).unwrap(), object));
+        let samples = kinds::kinds()
+            .iter()
+            .map(|kind| (kind, sample_object(schema::definition(kind.definition).unwrap())));
         for (kind, object) in rows.chain(samples) {
             let definition = schema::definition(kind.definition).unwrap();
             for subresource in ["", "status", "ephemeralcontainers"] {
-                let mut changed = compare(&blank(definition), &object, Shape::Struct(definition)).changed();
+                let mut changed =
+                    compare(&blank(definition), &object, Shape::Struct(definition)).changed();
                 strip(kind, &mut changed, subresource);
-                assert_eq!(fields(kind, &object, subresource), fields_v1::encode(&changed), "{} {subresource}", kind.kind);
+                assert_eq!(
+                    fields(kind, &object, subresource),
+                    fields_v1::encode(&changed),
+                    "{} {subresource}",
+                    kind.kind
+                );
             }
         }
     }

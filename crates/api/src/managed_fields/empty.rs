@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use piecework_json::Value;
 
 use super::shape;
-use crate::kind::Kind;
-use crate::schema::{self, Definition, ListType, Type};
+use crate::{
+    kind::Kind,
+    schema::{self, Definition, ListType, Type},
+};
 
 /// Drops all empty optional values.
 pub fn drop_empty(object: &mut Value, kind: &Kind) {
@@ -39,7 +41,12 @@ fn prune_fields(definition: &'static Definition, object: &mut Value, other: Opti
     });
 }
 
-fn prune_value(expected: &'static Type, keys: Option<&'static [String]>, value: &mut Value, other: Option<&Value>) {
+fn prune_value(
+    expected: &'static Type,
+    keys: Option<&'static [String]>,
+    value: &mut Value,
+    other: Option<&Value>,
+) {
     match (expected, value) {
         (Type::Object(id), value) => prune_fields(id.get(), value, other),
         (Type::List(element), Value::Array(list)) => {
@@ -47,7 +54,11 @@ fn prune_value(expected: &'static Type, keys: Option<&'static [String]>, value: 
                 return list.iter_mut().for_each(|item| prune_value(element, None, item, None));
             };
             // Iterate in reverse so that the first of several items with one key wins.
-            let by_key: BTreeMap<_, _> = items.iter().rev().map(|item| (shape::item_key(element, keys, item), item)).collect();
+            let by_key: BTreeMap<_, _> = items
+                .iter()
+                .rev()
+                .map(|item| (shape::item_key(element, keys, item), item))
+                .collect();
             for item in list {
                 let counterpart = by_key.get(&shape::item_key(element, keys, item)).copied();
                 prune_value(element, None, item, counterpart);
@@ -68,15 +79,24 @@ mod tests {
 
     use piecework_json::json;
 
-    use super::super::{ApplyResult, Author, apply, entries};
-    use super::*;
+    use super::{
+        super::{ApplyResult, Author, apply, entries},
+        *,
+    };
     use crate::{decode, kinds, status::Status};
 
     /// Applies `spec` to `live` and returns the object with its managed fields.
-    fn apply_spec(live: Option<&Value>, manager: &str, spec: &Value, force: bool) -> Result<Value, Status> {
+    fn apply_spec(
+        live: Option<&Value>,
+        manager: &str,
+        spec: &Value,
+        force: bool,
+    ) -> Result<Value, Status> {
         let pod = kinds::by_kind("v1", "Pod").unwrap();
-        let config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": spec});
-        let decoded = decode::configuration(pod, config, Vec::new(), decode::FieldValidation::Strict)?;
+        let config =
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": spec});
+        let decoded =
+            decode::configuration(pod, config, Vec::new(), decode::FieldValidation::Strict)?;
         let author = Author { manager, subresource: "", time: "2026-11-25T09:00:00Z" };
         let applied: ApplyResult = apply(pod, live, &decoded.object, &author, force)?;
         let mut object = applied.object.clone();
@@ -88,7 +108,11 @@ mod tests {
     /// list is not. Rows are (configuration, owned paths, merged `spec`).
     #[test]
     fn empty_lists_and_maps_are_owned_and_not_kept() {
-        let live = json!({"nodeSelector": {"a": "b"}, "tolerations": [{"key": "k"}], "hostAliases": [{"ip": "1.1.1.1"}]});
+        let live = json!({
+            "nodeSelector": {"a": "b"},
+            "tolerations": [{"key": "k"}],
+            "hostAliases": [{"ip": "1.1.1.1"}],
+        });
         let without = |field: &str| {
             let mut spec = live.clone();
             spec.as_object_mut().unwrap().remove(field);
@@ -101,17 +125,31 @@ mod tests {
             (json!({"tolerations": []}), vec![".spec.tolerations"], without("tolerations")),
             (json!({"hostAliases": []}), vec![], live.clone()),
             (json!({"hostNetwork": false}), vec![".spec.hostNetwork"], live.clone()),
-            (json!({"overhead": {}, "securityContext": {"sysctls": []}}), vec![".spec.overhead", ".spec.securityContext.sysctls"], secured),
+            (
+                json!({"overhead": {}, "securityContext": {"sysctls": []}}),
+                vec![".spec.overhead", ".spec.securityContext.sysctls"],
+                secured,
+            ),
         ];
         let first = apply_spec(None, "first", &live, false).unwrap();
         for (spec, owned, expected_spec) in rows {
             let second = apply_spec(Some(&first), "second", &spec, true).unwrap();
             assert_eq!(second["spec"], expected_spec, "{spec}");
-            let entry = entries::from_object(&second).into_iter().find(|entry| entry.manager == "second");
+            let entry =
+                entries::from_object(&second).into_iter().find(|entry| entry.manager == "second");
             assert_eq!(entry.map(|entry| entry.set().paths()).unwrap_or_default(), owned, "{spec}");
-            assert_eq!(apply_spec(Some(&second), "second", &spec, false).unwrap(), second, "{spec}: reapplying must be a no-op");
+            assert_eq!(
+                apply_spec(Some(&second), "second", &spec, false).unwrap(),
+                second,
+                "{spec}: reapplying must be a no-op"
+            );
         }
-        let conflict = apply_spec(Some(&first), "second", &json!({"tolerations": []}), false).unwrap_err();
-        assert!(conflict.message.contains("conflict with \"first\": .spec.tolerations"), "{}", conflict.message);
+        let conflict =
+            apply_spec(Some(&first), "second", &json!({"tolerations": []}), false).unwrap_err();
+        assert!(
+            conflict.message.contains("conflict with \"first\": .spec.tolerations"),
+            "{}",
+            conflict.message
+        );
     }
 }

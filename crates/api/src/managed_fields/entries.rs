@@ -7,8 +7,7 @@ use std::cmp::Ordering;
 
 use piecework_json::{Map, Text, Value, json};
 
-use super::fields_v1;
-use super::set::FieldSet;
+use super::{fields_v1, set::FieldSet};
 
 /// Maximum number of `Update` entries. Beyond it, the oldest are merged (spec/api.md 6.10).
 pub const MAX_UPDATE_ENTRIES: usize = 10;
@@ -47,7 +46,9 @@ impl Entry {
             "Update" => Operation::Update,
             _ => return None,
         };
-        if value["fieldsType"].as_str().is_some_and(|kind| kind != "FieldsV1") || !value["fieldsV1"].is_object() {
+        if value["fieldsType"].as_str().is_some_and(|kind| kind != "FieldsV1")
+            || !value["fieldsV1"].is_object()
+        {
             return None;
         }
         let fields = value["fieldsV1"].clone();
@@ -67,10 +68,17 @@ impl Entry {
             ("fieldsType", "FieldsV1".into()),
             ("fieldsV1", self.fields),
             ("manager", self.manager.into()),
-            ("operation", json!(if self.operation == Operation::Apply { "Apply" } else { "Update" })),
+            (
+                "operation",
+                json!(if self.operation == Operation::Apply { "Apply" } else { "Update" }),
+            ),
         ];
-        let optional = [("subresource", self.subresource), ("time", self.time)].into_iter().filter(|(_, text)| !text.is_empty());
-        Value::Object(fields.into_iter().chain(optional.map(|(name, text)| (name, text.into()))).collect())
+        let optional = [("subresource", self.subresource), ("time", self.time)]
+            .into_iter()
+            .filter(|(_, text)| !text.is_empty());
+        Value::Object(
+            fields.into_iter().chain(optional.map(|(name, text)| (name, text.into()))).collect(),
+        )
     }
 
     /// Returns true if both entries have the same owner. The API version is ignored for appliers.
@@ -93,7 +101,12 @@ impl Entry {
 
 /// Parses the entries of a stored object.
 pub(super) fn from_object(object: &Value) -> Vec<Entry> {
-    object["metadata"]["managedFields"].as_array().into_iter().flatten().filter_map(Entry::parse).collect()
+    object["metadata"]["managedFields"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Entry::parse)
+        .collect()
 }
 
 /// The `managedFields` value of a request.
@@ -107,7 +120,10 @@ pub(super) enum RequestEntries {
 }
 
 pub(super) fn from_request(list: Option<&Value>) -> RequestEntries {
-    let Some(list) = list.and_then(Value::as_array).filter(|list| (1..=MAX_REQUEST_ENTRIES).contains(&list.len())) else {
+    let Some(list) = list
+        .and_then(Value::as_array)
+        .filter(|list| (1..=MAX_REQUEST_ENTRIES).contains(&list.len()))
+    else {
         return RequestEntries::Ignored;
     };
     if let [Value::Object(only)] = list.as_slice()
@@ -117,9 +133,14 @@ pub(super) fn from_request(list: Option<&Value>) -> RequestEntries {
     }
     let mut entries: Vec<Entry> = Vec::with_capacity(list.len());
     for value in list {
-        let fits = |entry: &Entry| entry.manager.len() + entry.api_version.len() + entry.subresource.len() <= MAX_OWNER_BYTES;
+        let fits = |entry: &Entry| {
+            entry.manager.len() + entry.api_version.len() + entry.subresource.len()
+                <= MAX_OWNER_BYTES
+        };
         let Some(entry) = Entry::parse(value).filter(fits) else { return RequestEntries::Ignored };
-        let Some(mut set) = fields_v1::decode(&entry.fields) else { return RequestEntries::Ignored };
+        let Some(mut set) = fields_v1::decode(&entry.fields) else {
+            return RequestEntries::Ignored;
+        };
         // Merge entries with the same owner.
         let duplicate = entries.iter().position(|other| other.same_owner(&entry));
         if let Some(duplicate) = duplicate {
@@ -140,7 +161,9 @@ pub(super) fn serialize(mut entries: Vec<Entry>) -> Value {
 
 fn compare_entries(left: &Entry, right: &Entry) -> Ordering {
     let key = |entry: &Entry| (entry.operation, entry.time.clone());
-    let names = |entry: &Entry| (entry.manager.clone(), entry.api_version.clone(), entry.subresource.clone());
+    let names = |entry: &Entry| {
+        (entry.manager.clone(), entry.api_version.clone(), entry.subresource.clone())
+    };
     key(left).cmp(&key(right)).then_with(|| names(left).cmp(&names(right)))
 }
 
@@ -154,7 +177,9 @@ fn merge_oldest(entries: &mut Vec<Entry>) {
     let mut surplus = updaters - MAX_UPDATE_ENTRIES;
     let mut retained: Vec<Entry> = Vec::with_capacity(entries.len());
     for entry in std::mem::take(entries) {
-        let first = retained.iter().position(|other| other.operation == Operation::Update && other.api_version == entry.api_version);
+        let first = retained.iter().position(|other| {
+            other.operation == Operation::Update && other.api_version == entry.api_version
+        });
         match first {
             Some(first) if surplus > 0 && entry.operation == Operation::Update => {
                 surplus -= 1;

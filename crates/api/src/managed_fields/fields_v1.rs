@@ -5,8 +5,10 @@
 
 use piecework_json::{Map, Value};
 
-use super::path::PathElement;
-use super::set::{FieldSet, Node};
+use super::{
+    path::PathElement,
+    set::{FieldSet, Node},
+};
 
 /// Key that marks a path as a member when it also has children.
 pub(super) const SELF_KEY: &str = ".";
@@ -19,7 +21,10 @@ pub(super) fn decode(encoded: &Value) -> Option<FieldSet> {
             continue;
         }
         let child_set = decode(child)?;
-        set.attach(PathElement::parse(text)?, Node { member: is_member(child), children: child_set });
+        set.attach(
+            PathElement::parse(text)?,
+            Node { member: is_member(child), children: child_set },
+        );
     }
     Some(set)
 }
@@ -46,13 +51,17 @@ fn is_member(encoded: &Value) -> bool {
 /// Returns true if the encoded set contains any member of `set`.
 pub(super) fn touches(encoded: &Value, set: &FieldSet) -> bool {
     set.nodes.iter().any(|(element, node)| {
-        encoded.get(element.text()).is_some_and(|child| (node.member && is_member(child)) || touches(child, &node.children))
+        encoded.get(element.text()).is_some_and(|child| {
+            (node.member && is_member(child)) || touches(child, &node.children)
+        })
     })
 }
 
 /// Returns true if the encoded set contains every member of `set`.
 pub(super) fn covers(encoded: &Value, set: &FieldSet) -> bool {
     set.nodes.iter().all(|(element, node)| {
-        encoded.get(element.text()).is_some_and(|child| (!node.member || is_member(child)) && covers(child, &node.children))
+        encoded.get(element.text()).is_some_and(|child| {
+            (!node.member || is_member(child)) && covers(child, &node.children)
+        })
     })
 }

@@ -7,13 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use piecework_json::{Map, Value};
 
-use super::path::PathElement;
-use super::shape::{self, Shape};
+use super::{
+    path::PathElement,
+    shape::{self, Shape},
+};
 
 pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: Shape) -> Value {
     match (shape, live, applied) {
-        (Shape::Struct(_) | Shape::Map(_), Some(Value::Object(live)), Value::Object(applied)) => merge_maps(live, applied, shape),
-        (Shape::ListMap { .. } | Shape::Set, Some(Value::Array(live)), Value::Array(applied)) => merge_lists(live, applied, shape),
+        (Shape::Struct(_) | Shape::Map(_), Some(Value::Object(live)), Value::Object(applied)) => {
+            merge_maps(live, applied, shape)
+        }
+        (Shape::ListMap { .. } | Shape::Set, Some(Value::Array(live)), Value::Array(applied)) => {
+            merge_lists(live, applied, shape)
+        }
         _ => applied.clone(),
     }
 }
@@ -34,14 +40,16 @@ fn merge_lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
         _ => PathElement::value(item),
     };
     let live: Vec<(PathElement, &Value)> = live.iter().map(|item| (identity(item), item)).collect();
-    let applied: Vec<(PathElement, &Value)> = applied.iter().map(|item| (identity(item), item)).collect();
+    let applied: Vec<(PathElement, &Value)> =
+        applied.iter().map(|item| (identity(item), item)).collect();
     // Live items with duplicate keys are replaced, since there is no single merge target.
     let mut in_live: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (key, value) in &live {
         in_live.entry(key).and_modify(|only| *only = None).or_insert(Some(*value));
     }
     let in_applied: BTreeSet<&PathElement> = applied.iter().map(|(key, _)| key).collect();
-    let mut shared = applied.iter().map(|(key, _)| key).filter(|key| in_live.contains_key(*key)).peekable();
+    let mut shared =
+        applied.iter().map(|(key, _)| key).filter(|key| in_live.contains_key(*key)).peekable();
     let mut rest = live.iter().peekable();
     let mut merged = Vec::with_capacity(live.len() + applied.len());
     for (key, item) in &applied {
@@ -63,6 +71,8 @@ fn merge_lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
             }
         }
     }
-    merged.extend(rest.filter(|(key, _)| !in_applied.contains(key)).map(|(_, value)| (*value).clone()));
+    merged.extend(
+        rest.filter(|(key, _)| !in_applied.contains(key)).map(|(_, value)| (*value).clone()),
+    );
     Value::Array(merged)
 }

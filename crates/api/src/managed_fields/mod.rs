@@ -28,24 +28,30 @@ mod property_tests;
 #[cfg(test)]
 mod tests;
 
-use piecework_json::{Map, Value};
-
-use crate::kind::Kind;
-use crate::schema;
+pub use apply::{ApplyResult, apply, typed_patch_error};
 use compare::compare;
+pub use empty::drop_empty;
+pub use entries::MAX_UPDATE_ENTRIES;
 use entries::{Entry, Operation, RequestEntries};
+use piecework_json::{Map, Value};
 use set::FieldSet;
 use shape::Shape;
 
-pub use apply::{ApplyResult, apply, typed_patch_error};
-pub use empty::drop_empty;
-pub use entries::MAX_UPDATE_ENTRIES;
+use crate::{kind::Kind, schema};
 
 const FIELD: &str = "managedFields";
 
 /// Identity and server-set metadata fields, which have no owner.
-const UNOWNED_METADATA: [&str; 8] =
-    ["name", "namespace", "uid", "creationTimestamp", "resourceVersion", "generation", "managedFields", "selfLink"];
+const UNOWNED_METADATA: [&str; 8] = [
+    "name",
+    "namespace",
+    "uid",
+    "creationTimestamp",
+    "resourceVersion",
+    "generation",
+    "managedFields",
+    "selfLink",
+];
 
 /// The field manager, subresource and time of a write.
 #[derive(Debug, Clone, Copy)]
@@ -70,16 +76,24 @@ pub fn create(kind: &Kind, object: &mut Value, author: &Author<'_>) {
     if !is_tracked_on_create(kind, object) {
         return;
     }
-    let author_entry = update_entry(kind, author, creation::fields(kind, object, author.subresource));
+    let author_entry =
+        update_entry(kind, author, creation::fields(kind, object, author.subresource));
     set_managed_fields(object, entries::serialize(vec![author_entry]));
 }
 
 /// Sets the managed fields of `new`, making the author the sole owner of every changed field.
 ///
 /// `requested` is the request's `managedFields`, which may replace or clear the stored list.
-pub fn update(kind: &Kind, new: &mut Value, old: &Value, requested: Option<&Value>, author: &Author<'_>) {
+pub fn update(
+    kind: &Kind,
+    new: &mut Value,
+    old: &Value,
+    requested: Option<&Value>,
+    author: &Author<'_>,
+) {
     let stored = old["metadata"].get(FIELD);
-    let requested = requested.filter(|requested| author.subresource.is_empty() && Some(*requested) != stored);
+    let requested =
+        requested.filter(|requested| author.subresource.is_empty() && Some(*requested) != stored);
     let requested = entries::from_request(requested);
     let keeps_stored = matches!(requested, RequestEntries::Ignored);
     let empty_list = || Value::Array(Vec::new());
@@ -103,18 +117,31 @@ pub fn update(kind: &Kind, new: &mut Value, old: &Value, requested: Option<&Valu
         RequestEntries::Entries(entries) => entries,
     };
     if !list.is_empty() {
-        transfer_ownership(&mut list, update_entry(kind, author, Value::Object(Map::new())), &changed, &removed);
+        transfer_ownership(
+            &mut list,
+            update_entry(kind, author, Value::Object(Map::new())),
+            &changed,
+            &removed,
+        );
     }
     set_managed_fields(new, entries::serialize(list));
 }
 
 /// Copies the managed fields of `old` to `new`.
 pub fn keep(new: &mut Value, old: &Value) {
-    set_managed_fields(new, old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new())));
+    set_managed_fields(
+        new,
+        old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new())),
+    );
 }
 
 /// Transfers `changed` to one owner and drops `removed` from all entries.
-fn transfer_ownership(list: &mut Vec<Entry>, author_entry: Entry, changed: &FieldSet, removed: &FieldSet) {
+fn transfer_ownership(
+    list: &mut Vec<Entry>,
+    author_entry: Entry,
+    changed: &FieldSet,
+    removed: &FieldSet,
+) {
     let author_index = match list.iter().position(|entry| entry.same_owner(&author_entry)) {
         Some(author_index) => author_index,
         None => {
@@ -124,7 +151,8 @@ fn transfer_ownership(list: &mut Vec<Entry>, author_entry: Entry, changed: &Fiel
     };
     for (index, entry) in list.iter_mut().enumerate() {
         let is_author = index == author_index;
-        let loses = fields_v1::touches(&entry.fields, removed) || (!is_author && fields_v1::touches(&entry.fields, changed));
+        let loses = fields_v1::touches(&entry.fields, removed)
+            || (!is_author && fields_v1::touches(&entry.fields, changed));
         let gains = is_author && !fields_v1::covers(&entry.fields, changed);
         if loses || gains {
             let mut set = entry.set();
@@ -169,7 +197,12 @@ fn strip(kind: &Kind, set: &mut FieldSet, subresource: &str) {
     }
     disown_metadata(set);
     if matches!(subresource, "status" | "approval") {
-        set.nodes.retain(|element, _| matches!(element, path::PathElement::Field(name) if name == "metadata" || name == "status"));
+        set.nodes.retain(|element, _| {
+            matches!(
+                element,
+                path::PathElement::Field(name) if name == "metadata" || name == "status"
+            )
+        });
     } else if kind.subresource("status").is_some() {
         set.remove_subtree(&["status"]);
     }

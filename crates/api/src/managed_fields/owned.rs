@@ -2,9 +2,11 @@
 
 use piecework_json::Value;
 
-use super::path::PathElement;
-use super::set::{FieldSet, Node};
-use super::shape::{self, Shape};
+use super::{
+    path::PathElement,
+    set::{FieldSet, Node},
+    shape::{self, Shape},
+};
 
 /// Returns the paths that applying this value owns: leaves, list items, map entries and empty maps.
 /// An empty associative list is not owned (structured-merge-diff, `ToFieldSet`).
@@ -38,7 +40,8 @@ fn collect(value: &Value, shape: Shape, containers: bool) -> Node {
         (Shape::ListMap { element, keys }, Value::Array(list)) => {
             for item in list {
                 let inner = collect(item, Shape::from_type(element), containers);
-                children.attach(shape::item_key(element, keys, item), Node { member: true, ..inner });
+                children
+                    .attach(shape::item_key(element, keys, item), Node { member: true, ..inner });
             }
             Node { member: containers, children }
         }

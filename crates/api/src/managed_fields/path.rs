@@ -45,7 +45,9 @@ impl PathElement {
             "i" => rest.parse().ok().map(PathElement::Index),
             "k" => {
                 let Value::Object(map) = serde_json::from_str(rest).ok()? else { return None };
-                Some(PathElement::key(map.iter().map(|(name, value)| (name.as_str(), value.clone()))))
+                Some(PathElement::key(
+                    map.iter().map(|(name, value)| (name.as_str(), value.clone())),
+                ))
             }
             _ => None,
         }
@@ -76,7 +78,8 @@ impl fmt::Display for PathElement {
             PathElement::Index(index) => write!(f, "[{index}]"),
             PathElement::Key(key) => {
                 let fields: Map = serde_json::from_str(key).unwrap_or_default();
-                let pairs: Vec<String> = fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
+                let pairs: Vec<String> =
+                    fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 write!(f, "[{}]", pairs.join(","))
             }
         }

@@ -15,39 +15,53 @@ fn configuration() -> impl Strategy<Value = Value> {
     let finalizers = prop::collection::btree_set(word(), 0..3);
     let env = prop::collection::btree_map(word(), word(), 0..3);
     // At least one container: an empty list has no owner and would never be pruned.
-    let containers = prop::collection::btree_map(word(), (env, prop::option::of(word()), prop::option::of(word())), 1..3);
-    (map(), finalizers, containers, map(), prop::option::of(word())).prop_map(|(labels, finalizers, containers, selector, policy)| {
-        let containers: Vec<Value> = containers
-            .into_iter()
-            .map(|(name, (env, image, argument))| {
-                let env: Vec<Value> = env.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
-                let mut container = json!({"name": name});
-                if !env.is_empty() {
-                    container["env"] = Value::Array(env);
+    let containers = prop::collection::btree_map(
+        word(),
+        (env, prop::option::of(word()), prop::option::of(word())),
+        1..3,
+    );
+    (map(), finalizers, containers, map(), prop::option::of(word())).prop_map(
+        |(labels, finalizers, containers, selector, policy)| {
+            let containers: Vec<Value> = containers
+                .into_iter()
+                .map(|(name, (env, image, argument))| {
+                    let env: Vec<Value> = env
+                        .into_iter()
+                        .map(|(name, value)| json!({"name": name, "value": value}))
+                        .collect();
+                    let mut container = json!({"name": name});
+                    if !env.is_empty() {
+                        container["env"] = Value::Array(env);
+                    }
+                    if let Some(image) = image {
+                        container["image"] = json!(image);
+                    }
+                    if let Some(argument) = argument {
+                        container["args"] = json!([argument]);
+                    }
+                    container
+                })
+                .collect();
+            let mut object = json!({
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "metadata": {"name": "x"},
+                "spec": {"containers": containers},
+            });
+            for (field, value) in [("labels", json!(labels)), ("finalizers", json!(finalizers))] {
+                if value != json!({}) && value != json!([]) {
+                    object["metadata"][field] = value;
                 }
-                if let Some(image) = image {
-                    container["image"] = json!(image);
-                }
-                if let Some(argument) = argument {
-                    container["args"] = json!([argument]);
-                }
-                container
-            })
-            .collect();
-        let mut object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": {"containers": containers}});
-        for (field, value) in [("labels", json!(labels)), ("finalizers", json!(finalizers))] {
-            if value != json!({}) && value != json!([]) {
-                object["metadata"][field] = value;
             }
-        }
-        if !selector.is_empty() {
-            object["spec"]["nodeSelector"] = json!(selector);
-        }
-        if let Some(policy) = policy {
-            object["spec"]["dnsPolicy"] = json!(policy);
-        }
-        object
-    })
+            if !selector.is_empty() {
+                object["spec"]["nodeSelector"] = json!(selector);
+            }
+            if let Some(policy) = policy {
+                object["spec"]["dnsPolicy"] = json!(policy);
+            }
+            object
+        },
+    )
 }
 
 fn pod() -> &'static Kind {
@@ -65,7 +79,9 @@ fn try_apply(live: Option<&Value>, manager: &str, config: &Value, force: bool) -
 /// Sorts all lists, because the relative order of different managers' items is unspecified.
 fn sort_lists(value: &Value) -> Value {
     match value {
-        Value::Object(map) => Value::Object(map.iter().map(|(k, v)| (k.clone(), sort_lists(v))).collect::<Map>()),
+        Value::Object(map) => {
+            Value::Object(map.iter().map(|(k, v)| (k.clone(), sort_lists(v))).collect::<Map>())
+        }
         Value::Array(list) => {
             let mut list: Vec<Value> = list.iter().map(sort_lists).collect();
             list.sort_by_key(Value::to_string);
@@ -91,19 +107,36 @@ proptest! {
     }
 
     #[test]
-    fn non_conflicting_applies_commute(base in configuration(), one in configuration(), two in configuration()) {
+    fn non_conflicting_applies_commute(
+        base in configuration(),
+        one in configuration(),
+        two in configuration()
+    ) {
         let base = try_apply(None, "base", &base, false).unwrap();
-        let one_two = try_apply(Some(&base), "one", &one, false).and_then(|live| try_apply(Some(&live), "two", &two, false));
-        let two_one = try_apply(Some(&base), "two", &two, false).and_then(|live| try_apply(Some(&live), "one", &one, false));
+        let one_two = try_apply(Some(&base), "one", &one, false).and_then(
+            |live| try_apply(Some(&live), "two", &two, false)
+        );
+        let two_one = try_apply(Some(&base), "two", &two, false).and_then(
+            |live| try_apply(Some(&live), "one", &one, false)
+        );
         match (one_two, two_one) {
-            (Some(one_two), Some(two_one)) => prop_assert_eq!(sort_lists(&one_two), sort_lists(&two_one)),
+            (Some(one_two), Some(two_one)) => prop_assert_eq!(
+                sort_lists(&one_two),
+                sort_lists(&two_one)
+            ),
             (None, None) => {}
-            (one_two, two_one) => prop_assert!(false, "a conflict in one order only: {one_two:?} {two_one:?}"),
+            (one_two, two_one) => prop_assert!(
+                false,
+                "a conflict in one order only: {one_two:?} {two_one:?}"
+            ),
         }
     }
 
     #[test]
-    fn empty_apply_keeps_other_managers_fields(first in configuration(), second in configuration()) {
+    fn empty_apply_keeps_other_managers_fields(
+        first in configuration(),
+        second in configuration()
+    ) {
         let alone = try_apply(None, "a", &first, false).unwrap();
         let both = try_apply(Some(&alone), "b", &second, true).unwrap();
         let empty_config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}});
@@ -113,7 +146,10 @@ proptest! {
         prop_assert!(managers.iter().all(|entry| entry.manager == "b"));
         // Removing the last owner prunes everything.
         let pruned = try_apply(Some(&remaining), "b", &empty_config, false).unwrap();
-        prop_assert!(pruned.get("spec").is_none() && pruned["metadata"].get("labels").is_none(), "{pruned}");
+        prop_assert!(
+            pruned.get("spec").is_none() && pruned["metadata"].get("labels").is_none(),
+            "{pruned}"
+        );
     }
 
     #[test]

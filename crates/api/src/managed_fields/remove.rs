@@ -5,9 +5,11 @@
 
 use piecework_json::Value;
 
-use super::path::PathElement;
-use super::set::FieldSet;
-use super::shape::{self, Shape};
+use super::{
+    path::PathElement,
+    set::FieldSet,
+    shape::{self, Shape},
+};
 
 pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: Shape) {
     match (shape, value) {
@@ -31,12 +33,15 @@ pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: Shape) {
             !node.member
         }),
         (Shape::Set, Value::Array(list)) => {
-            list.retain(|item| !unwanted.nodes.get(&PathElement::value(item)).is_some_and(|node| node.member));
+            list.retain(|item| {
+                !unwanted.nodes.get(&PathElement::value(item)).is_some_and(|node| node.member)
+            });
         }
         _ => {}
     }
 }
 
 fn is_empty(value: &Value) -> bool {
-    value.as_object().is_some_and(|map| map.is_empty()) || value.as_array().is_some_and(|list| list.is_empty())
+    value.as_object().is_some_and(|map| map.is_empty())
+        || value.as_array().is_some_and(|list| list.is_empty())
 }

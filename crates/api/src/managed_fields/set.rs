@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::path::PathElement;
-use super::shape::Shape;
+use super::{path::PathElement, shape::Shape};
 
 /// A set of paths, grouped by their first element.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,7 +80,10 @@ impl FieldSet {
         let mut both = FieldSet::default();
         for (element, node) in &self.nodes {
             if let Some(other_node) = other.nodes.get(element) {
-                let node = Node { member: node.member && other_node.member, children: node.children.intersection(&other_node.children) };
+                let node = Node {
+                    member: node.member && other_node.member,
+                    children: node.children.intersection(&other_node.children),
+                };
                 both.attach(element.clone(), node);
             }
         }
@@ -107,8 +109,13 @@ impl FieldSet {
     pub(super) fn with_named_parents(&self, shape: Shape) -> FieldSet {
         let nodes = self.nodes.iter().map(|(element, node)| {
             let inner = shape.child(element);
-            let is_declared =
-                matches!((element, shape), (PathElement::Field(name), Shape::Struct(definition)) if definition.field(name).is_some());
+            let is_declared = matches!(
+                (element, shape),
+                (
+                    PathElement::Field(name),
+                    Shape::Struct(definition)
+                ) if definition.field(name).is_some()
+            );
             let member = node.member || (is_declared && !node.children.is_empty());
             (element.clone(), Node { member, children: node.children.with_named_parents(inner) })
         });

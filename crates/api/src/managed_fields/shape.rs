@@ -50,7 +50,9 @@ impl Shape {
     /// Returns the shape of the child at `element`.
     pub(super) fn child(self, element: &PathElement) -> Shape {
         match (self, element) {
-            (Shape::Struct(_) | Shape::Map(_), PathElement::Field(name)) => self.member(name).unwrap_or(Shape::Leaf),
+            (Shape::Struct(_) | Shape::Map(_), PathElement::Field(name)) => {
+                self.member(name).unwrap_or(Shape::Leaf)
+            }
             (Shape::ListMap { element, .. }, PathElement::Key(_)) => Shape::from_type(element),
             _ => Shape::Leaf,
         }
@@ -59,7 +61,9 @@ impl Shape {
     /// Returns true if the field is omitted when it is an empty list or map.
     pub(super) fn drops_empty(self, name: &str) -> bool {
         let Shape::Struct(definition) = self else { return false };
-        definition.field(name).is_some_and(|field| !field.required && matches!(field.field_type, Type::List(_) | Type::Map(_)))
+        definition.field(name).is_some_and(|field| {
+            !field.required && matches!(field.field_type, Type::List(_) | Type::Map(_))
+        })
     }
 
     /// Returns the shape of a field or map entry, or `None` if the schema has no such field.
@@ -78,12 +82,20 @@ pub(super) fn key_value(element: &'static Type, item: &Value, key: &str) -> Opti
         return Some(value.clone());
     }
     let Type::Object(id) = element else { return None };
-    let default = KEY_DEFAULTS.iter().find(|(definition, field, _)| *definition == id.get().name && *field == key);
+    let default = KEY_DEFAULTS
+        .iter()
+        .find(|(definition, field, _)| *definition == id.get().name && *field == key);
     default.map(|(.., value)| Value::from(*value))
 }
 
 /// Returns the path element that identifies an associative list item. Missing key fields count as
 /// null.
-pub(super) fn item_key(element: &'static Type, keys: &'static [String], item: &Value) -> PathElement {
-    PathElement::key(keys.iter().map(|key| (key.as_str(), key_value(element, item, key).unwrap_or_default())))
+pub(super) fn item_key(
+    element: &'static Type,
+    keys: &'static [String],
+    item: &Value,
+) -> PathElement {
+    PathElement::key(
+        keys.iter().map(|key| (key.as_str(), key_value(element, item, key).unwrap_or_default())),
+    )
 }

@@ -3,8 +3,7 @@
 
 use piecework_json::{Value, json};
 
-use super::shape::Shape;
-use super::*;
+use super::{shape::Shape, *};
 use crate::{defaults, kinds};
 
 const TIME: &str = "2026-11-25T09:00:00Z";
@@ -23,7 +22,8 @@ type Owners<'t> = Vec<(&'t str, Vec<&'t str>)>;
 
 /// Builds a configuration of the given kind.
 pub(super) fn config(kind: &Kind, content: &Value) -> Value {
-    let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": "x"}});
+    let mut object =
+        json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": "x"}});
     for (name, value) in content.as_object().unwrap() {
         if name == "metadata" {
             for (name, value) in value.as_object().unwrap() {
@@ -36,7 +36,13 @@ pub(super) fn config(kind: &Kind, content: &Value) -> Value {
     object
 }
 
-pub(super) fn apply_as(kind: &Kind, live: Option<&Value>, manager: &str, content: &Value, force: bool) -> Result<Value, Status> {
+pub(super) fn apply_as(
+    kind: &Kind,
+    live: Option<&Value>,
+    manager: &str,
+    content: &Value,
+    force: bool,
+) -> Result<Value, Status> {
     let applied = apply(kind, live, &config(kind, content), &author(manager), force)?;
     let mut new = applied.object.clone();
     defaults::apply(kind, &mut new);
@@ -51,7 +57,11 @@ fn owners(object: &Value) -> Vec<(String, Vec<String>)> {
     entries::from_object(object)
         .iter()
         .map(|entry| {
-            let subresource = if entry.subresource.is_empty() { String::new() } else { format!("/{}", entry.subresource) };
+            let subresource = if entry.subresource.is_empty() {
+                String::new()
+            } else {
+                format!("/{}", entry.subresource)
+            };
             (format!("{}/{:?}{subresource}", entry.manager, entry.operation), entry.set().paths())
         })
         .collect()
@@ -89,7 +99,10 @@ fn merges_configurations() {
         MergeCase {
             name: "a field that is no longer applied is pruned",
             kind: "ConfigMap",
-            steps: vec![("a", json!({"data": {"x": "1", "y": "2"}})), ("a", json!({"data": {"y": "2"}}))],
+            steps: vec![
+                ("a", json!({"data": {"x": "1", "y": "2"}})),
+                ("a", json!({"data": {"y": "2"}})),
+            ],
             expected: json!({"data": {"y": "2"}}),
         },
         MergeCase {
@@ -101,19 +114,31 @@ fn merges_configurations() {
         MergeCase {
             name: "a shared field stays while it has an owner",
             kind: "ConfigMap",
-            steps: vec![("a", json!({"data": {"x": "1"}})), ("b", json!({"data": {"x": "1"}})), ("a", json!({}))],
+            steps: vec![
+                ("a", json!({"data": {"x": "1"}})),
+                ("b", json!({"data": {"x": "1"}})),
+                ("a", json!({})),
+            ],
             expected: json!({"data": {"x": "1"}}),
         },
         MergeCase {
             name: "a shared field is pruned when both owners drop it",
             kind: "ConfigMap",
-            steps: vec![("a", json!({"data": {"x": "1"}})), ("b", json!({"data": {"x": "1"}})), ("a", json!({})), ("b", json!({}))],
+            steps: vec![
+                ("a", json!({"data": {"x": "1"}})),
+                ("b", json!({"data": {"x": "1"}})),
+                ("a", json!({})),
+                ("b", json!({})),
+            ],
             expected: json!({}),
         },
         MergeCase {
             name: "labels merge",
             kind: "ConfigMap",
-            steps: vec![("a", json!({"metadata": {"labels": {"l": "1"}}})), ("b", json!({"metadata": {"labels": {"m": "2"}}}))],
+            steps: vec![
+                ("a", json!({"metadata": {"labels": {"l": "1"}}})),
+                ("b", json!({"metadata": {"labels": {"m": "2"}}})),
+            ],
             expected: json!({"metadata": {"labels": {"l": "1", "m": "2"}}}),
         },
         MergeCase {
@@ -138,7 +163,10 @@ fn merges_configurations() {
         MergeCase {
             name: "list map items are matched by key",
             kind: "Pod",
-            steps: vec![("a", env(json!([{"name": "X", "value": "1"}]))), ("b", env(json!([{"name": "Y", "value": "2"}])))],
+            steps: vec![
+                ("a", env(json!([{"name": "X", "value": "1"}]))),
+                ("b", env(json!([{"name": "Y", "value": "2"}]))),
+            ],
             expected: env(json!([{"name": "X", "value": "1"}, {"name": "Y", "value": "2"}])),
         },
         MergeCase {
@@ -146,9 +174,18 @@ fn merges_configurations() {
             kind: "Pod",
             steps: vec![
                 ("a", ports(json!([{"containerPort": 53}]))),
-                ("b", ports(json!([{"containerPort": 53, "protocol": "TCP", "name": "dns"}, {"containerPort": 53, "protocol": "UDP"}]))),
+                (
+                    "b",
+                    ports(json!([
+                        {"containerPort": 53, "protocol": "TCP", "name": "dns"},
+                        {"containerPort": 53, "protocol": "UDP"}
+                    ])),
+                ),
             ],
-            expected: ports(json!([{"containerPort": 53, "protocol": "TCP", "name": "dns"}, {"containerPort": 53, "protocol": "UDP"}])),
+            expected: ports(json!([
+                {"containerPort": 53, "protocol": "TCP", "name": "dns"},
+                {"containerPort": 53, "protocol": "UDP"}
+            ])),
         },
         MergeCase {
             name: "pruning an item keeps other managers' items",
@@ -164,7 +201,12 @@ fn merges_configurations() {
             name: "pruning a field keeps its item",
             kind: "Pod",
             steps: vec![
-                ("a", json!({"spec": {"containers": [{"name": "a", "image": "i", "workingDir": "/w"}]}})),
+                (
+                    "a",
+                    json!({
+                        "spec": {"containers": [{"name": "a", "image": "i", "workingDir": "/w"}]},
+                    }),
+                ),
                 ("a", json!({"spec": {"containers": [{"name": "a", "image": "i"}]}})),
             ],
             expected: json!({"spec": {"containers": [container("a", "i")]}}),
@@ -191,7 +233,15 @@ fn merges_configurations() {
             name: "an object is pruned with its last owned field",
             kind: "Pod",
             steps: vec![
-                ("a", json!({"spec": {"affinity": {"nodeAffinity": {}}, "containers": [container("a", "i")]}})),
+                (
+                    "a",
+                    json!({
+                        "spec": {
+                            "affinity": {"nodeAffinity": {}},
+                            "containers": [container("a", "i")],
+                        },
+                    }),
+                ),
                 ("a", json!({"spec": {"containers": [container("a", "i")]}})),
             ],
             expected: json!({"spec": {"containers": [container("a", "i")]}}),
@@ -201,8 +251,10 @@ fn merges_configurations() {
         let kind = kind(case.kind);
         let mut live: Option<Value> = None;
         for (manager, content) in &case.steps {
-            let applied = apply(kind, live.as_ref(), &config(kind, content), &author(manager), false);
-            let applied = applied.unwrap_or_else(|status| panic!("{}: {}", case.name, status.message));
+            let applied =
+                apply(kind, live.as_ref(), &config(kind, content), &author(manager), false);
+            let applied =
+                applied.unwrap_or_else(|status| panic!("{}: {}", case.name, status.message));
             let mut new = applied.object.clone();
             applied.write_managed_fields(&mut new, live.as_ref(), &author(manager));
             live = Some(new);
@@ -215,7 +267,8 @@ fn merges_configurations() {
 
 #[test]
 fn orders_merged_lists() {
-    let list = |names: &str| Value::Array(names.chars().map(|c| json!({"name": c.to_string()})).collect());
+    let list =
+        |names: &str| Value::Array(names.chars().map(|c| json!({"name": c.to_string()})).collect());
     let pod = |names: &str| json!({"spec": {"containers": list(names)}});
     let shape = root_shape(kind("Pod")).unwrap();
     // (live, applied, merged). Applied items follow the applied order; the rest keep their
@@ -232,37 +285,80 @@ fn orders_merged_lists() {
         ("a", "a", "a"),
     ];
     for (live, applied, expected) in cases {
-        assert_eq!(merge::merge(Some(&pod(live)), &pod(applied), shape), pod(expected), "{live} + {applied}");
+        assert_eq!(
+            merge::merge(Some(&pod(live)), &pod(applied), shape),
+            pod(expected),
+            "{live} + {applied}"
+        );
     }
     let set = |items: &[&str]| json!({"metadata": {"finalizers": items}});
-    assert_eq!(merge::merge(Some(&set(&["a", "b"])), &set(&["c", "a"]), shape), set(&["c", "a", "b"]));
+    assert_eq!(
+        merge::merge(Some(&set(&["a", "b"])), &set(&["c", "a"]), shape),
+        set(&["c", "a", "b"])
+    );
 }
 
 #[test]
 fn conflicts_name_the_manager_and_the_path() {
     let job = kind("Job");
-    let live = apply_as(job, None, "a", &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}), false).unwrap();
-    let status = apply_as(job, Some(&live), "b", &json!({"spec": {"parallelism": 5}}), false).unwrap_err();
+    let live =
+        apply_as(job, None, "a", &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}), false)
+            .unwrap();
+    let status =
+        apply_as(job, Some(&live), "b", &json!({"spec": {"parallelism": 5}}), false).unwrap_err();
     assert_eq!((status.code, status.reason.as_str()), (409, "Conflict"));
-    assert_eq!(status.message, "Apply failed with 1 conflict: conflict with \"a\": .spec.parallelism");
+    assert_eq!(
+        status.message,
+        "Apply failed with 1 conflict: conflict with \"a\": .spec.parallelism"
+    );
     let causes = status.details.unwrap().causes;
     assert_eq!(
         (causes[0].reason.as_str(), causes[0].message.as_str(), causes[0].field.as_str()),
         ("FieldManagerConflict", "conflict with \"a\"", ".spec.parallelism")
     );
-    let status = apply_as(job, Some(&live), "b", &json!({"spec": {"parallelism": 5, "backoffLimit": 3}}), false).unwrap_err();
-    assert_eq!(status.message, "Apply failed with 2 conflicts: conflicts with \"a\":\n- .spec.backoffLimit\n- .spec.parallelism");
+    let status = apply_as(
+        job,
+        Some(&live),
+        "b",
+        &json!({"spec": {"parallelism": 5, "backoffLimit": 3}}),
+        false,
+    )
+    .unwrap_err();
+    assert_eq!(
+        status.message,
+        "Apply failed with 2 conflicts: conflicts with \"a\":\n- .spec.backoffLimit\n\
+         - .spec.parallelism"
+    );
 
     // Force takes the field over; the old owner then has a conflict.
     let live = apply_as(job, Some(&live), "b", &json!({"spec": {"parallelism": 5}}), true).unwrap();
     assert_eq!(live["spec"]["parallelism"], 5);
     assert_eq!(
         owners(&live),
-        [("a/Apply".to_owned(), vec![".spec.backoffLimit".to_owned()]), ("b/Apply".to_owned(), vec![".spec.parallelism".to_owned()])]
+        [
+            ("a/Apply".to_owned(), vec![".spec.backoffLimit".to_owned()]),
+            ("b/Apply".to_owned(), vec![".spec.parallelism".to_owned()])
+        ]
     );
-    assert!(apply_as(job, Some(&live), "a", &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}), false).is_err());
+    assert!(
+        apply_as(
+            job,
+            Some(&live),
+            "a",
+            &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}),
+            false
+        )
+        .is_err()
+    );
     // Equal values are shared.
-    let live = apply_as(job, Some(&live), "a", &json!({"spec": {"parallelism": 5, "backoffLimit": 2}}), false).unwrap();
+    let live = apply_as(
+        job,
+        Some(&live),
+        "a",
+        &json!({"spec": {"parallelism": 5, "backoffLimit": 2}}),
+        false,
+    )
+    .unwrap();
     assert_eq!(owners(&live)[0].1, [".spec.backoffLimit", ".spec.parallelism"]);
 }
 
@@ -270,12 +366,22 @@ fn conflicts_name_the_manager_and_the_path() {
 fn formats_conflict_paths() {
     let pod = kind("Pod");
     let content = |image: &str, name: &str| {
-        json!({"metadata": {"annotations": {"example.com/a": image}, "finalizers": ["a/b"]}, "spec": {
-            "containers": [{"name": "m", "image": image, "ports": [{"containerPort": 80, "protocol": "UDP", "name": name}]}], "nodeSelector": {"a": image}}})
+        json!({
+            "metadata": {"annotations": {"example.com/a": image}, "finalizers": ["a/b"]},
+            "spec": {
+                "containers": [{
+                    "name": "m",
+                    "image": image,
+                    "ports": [{"containerPort": 80, "protocol": "UDP", "name": name}],
+                }],
+                "nodeSelector": {"a": image},
+            },
+        })
     };
     let live = apply_as(pod, None, "a", &content("one", "n"), false).unwrap();
     let status = apply_as(pod, Some(&live), "b", &content("two", "o"), false).unwrap_err();
-    let paths: Vec<String> = status.details.unwrap().causes.into_iter().map(|cause| cause.field).collect();
+    let paths: Vec<String> =
+        status.details.unwrap().causes.into_iter().map(|cause| cause.field).collect();
     assert_eq!(
         paths,
         [
@@ -292,18 +398,62 @@ fn encodes_fields_for_create_and_apply() {
     let job = kind("Job");
     let mut object = config(
         job,
-        &json!({"metadata": {"labels": {"l": "1"}, "finalizers": ["a/b"]}, "spec": {"backoffLimit": 4, "template": {"spec": {
-            "restartPolicy": "Never", "containers": [{"name": "pi", "image": "perl", "command": ["perl"], "resources": {"limits": {"cpu": "1"}}}]}}}}),
+        &json!({
+            "metadata": {"labels": {"l": "1"}, "finalizers": ["a/b"]},
+            "spec": {
+                "backoffLimit": 4,
+                "template": {
+                    "spec": {
+                        "restartPolicy": "Never",
+                        "containers": [{
+                            "name": "pi",
+                            "image": "perl",
+                            "command": ["perl"],
+                            "resources": {"limits": {"cpu": "1"}},
+                        }],
+                    },
+                },
+            },
+        }),
     );
     let configured = object.clone();
     create(job, &mut object, &author("kubectl-create"));
-    let expected = json!([{"manager": "kubectl-create", "operation": "Update", "apiVersion": "batch/v1", "time": TIME, "fieldsType": "FieldsV1", "fieldsV1": {
-        "f:metadata": {"f:finalizers": {".": {}, "v:\"a/b\"": {}}, "f:labels": {".": {}, "f:l": {}}},
-        "f:spec": {"f:backoffLimit": {}, "f:template": {"f:spec": {
-            "f:containers": {"k:{\"name\":\"pi\"}": {".": {}, "f:command": {}, "f:image": {}, "f:name": {}, "f:resources": {".": {}, "f:limits": {".": {}, "f:cpu": {}}}}},
-            "f:restartPolicy": {}}}}}}]);
+    let expected = json!([{
+        "manager": "kubectl-create",
+        "operation": "Update",
+        "apiVersion": "batch/v1",
+        "time": TIME,
+        "fieldsType": "FieldsV1",
+        "fieldsV1": {
+            "f:metadata": {
+                "f:finalizers": {".": {}, "v:\"a/b\"": {}},
+                "f:labels": {".": {}, "f:l": {}},
+            },
+            "f:spec": {
+                "f:backoffLimit": {},
+                "f:template": {
+                    "f:spec": {
+                        "f:containers": {
+                            "k:{\"name\":\"pi\"}": {
+                                ".": {},
+                                "f:command": {},
+                                "f:image": {},
+                                "f:name": {},
+                                "f:resources": {".": {}, "f:limits": {".": {}, "f:cpu": {}}},
+                            },
+                        },
+                        "f:restartPolicy": {},
+                    },
+                },
+            },
+        },
+    }]);
     assert_eq!(object["metadata"]["managedFields"], expected);
-    assert_eq!(object["metadata"]["managedFields"].to_string(), expected.to_string(), "key order must match");
+    assert_eq!(
+        object["metadata"]["managedFields"].to_string(),
+        expected.to_string(),
+        "key order must match"
+    );
 
     let applied = apply(job, None, &configured, &author("me"), false).unwrap();
     let mut object = applied.object.clone();
@@ -312,9 +462,23 @@ fn encodes_fields_for_create_and_apply() {
         object["metadata"]["managedFields"][0]["fieldsV1"],
         json!({
             "f:metadata": {"f:finalizers": {"v:\"a/b\"": {}}, "f:labels": {"f:l": {}}},
-            "f:spec": {"f:backoffLimit": {}, "f:template": {"f:spec": {
-                "f:containers": {"k:{\"name\":\"pi\"}": {".": {}, "f:command": {}, "f:image": {}, "f:name": {}, "f:resources": {"f:limits": {"f:cpu": {}}}}},
-                "f:restartPolicy": {}}}},
+            "f:spec": {
+                "f:backoffLimit": {},
+                "f:template": {
+                    "f:spec": {
+                        "f:containers": {
+                            "k:{\"name\":\"pi\"}": {
+                                ".": {},
+                                "f:command": {},
+                                "f:image": {},
+                                "f:name": {},
+                                "f:resources": {"f:limits": {"f:cpu": {}}},
+                            },
+                        },
+                        "f:restartPolicy": {},
+                    },
+                },
+            },
         })
     );
     assert_eq!(object["metadata"]["managedFields"][0]["operation"], "Apply");
@@ -323,7 +487,13 @@ fn encodes_fields_for_create_and_apply() {
 #[test]
 fn update_takes_ownership_of_changed_fields() {
     let job = kind("Job");
-    let mut live = config(job, &json!({"metadata": {"uid": "U"}, "spec": {"parallelism": 1, "backoffLimit": 2, "suspend": true}}));
+    let mut live = config(
+        job,
+        &json!({
+            "metadata": {"uid": "U"},
+            "spec": {"parallelism": 1, "backoffLimit": 2, "suspend": true},
+        }),
+    );
     create(job, &mut live, &author("kubectl"));
     let mut new = live.clone();
     new["spec"]["parallelism"] = json!(3);
@@ -336,14 +506,24 @@ fn update_takes_ownership_of_changed_fields() {
         owners(&changed),
         [
             ("kubectl/Update".to_owned(), vec![".spec.backoffLimit".to_owned()]),
-            ("other/Update".to_owned(), vec![".spec.completions".to_owned(), ".spec.parallelism".to_owned()])
+            (
+                "other/Update".to_owned(),
+                vec![".spec.completions".to_owned(), ".spec.parallelism".to_owned()]
+            )
         ]
     );
     // The same write by the existing owner keeps one entry and updates its time.
     update(job, &mut new, &live, None, &Author { time: LATER, ..author("kubectl") });
     assert_eq!(
         owners(&new),
-        [("kubectl/Update".to_owned(), vec![".spec.backoffLimit".into(), ".spec.completions".into(), ".spec.parallelism".into()])]
+        [(
+            "kubectl/Update".to_owned(),
+            vec![
+                ".spec.backoffLimit".into(),
+                ".spec.completions".into(),
+                ".spec.parallelism".into()
+            ]
+        )]
     );
     assert_eq!(new["metadata"]["managedFields"][0]["time"], LATER);
     // A no-op write.
@@ -357,10 +537,16 @@ fn status_is_owned_through_its_subresource_only() {
     let job = kind("Job");
     let mut live = config(job, &json!({"spec": {"parallelism": 1}, "status": {"active": 7}}));
     create(job, &mut live, &author("kubectl"));
-    assert_eq!(owners(&live), [("kubectl/Update".to_owned(), vec![".spec.parallelism".to_owned()])]);
+    assert_eq!(
+        owners(&live),
+        [("kubectl/Update".to_owned(), vec![".spec.parallelism".to_owned()])]
+    );
     let mut new = live.clone();
-    new["status"] =
-        json!({"active": 1, "conditions": [{"type": "Complete", "status": "True"}], "uncountedTerminatedPods": {"succeeded": ["u"]}});
+    new["status"] = json!({
+        "active": 1,
+        "conditions": [{"type": "Complete", "status": "True"}],
+        "uncountedTerminatedPods": {"succeeded": ["u"]},
+    });
     let status = Author { manager: "controller", subresource: "status", time: LATER };
     update(job, &mut new, &live, Some(&json!([{}])), &status);
     assert_eq!(
@@ -377,17 +563,36 @@ fn status_is_owned_through_its_subresource_only() {
         )
     );
     // An apply of the main resource neither owns status nor conflicts about it.
-    let live = apply_as(job, Some(&new), "me", &json!({"spec": {"parallelism": 1}, "status": {"active": 99}}), false).unwrap();
+    let live = apply_as(
+        job,
+        Some(&new),
+        "me",
+        &json!({"spec": {"parallelism": 1}, "status": {"active": 99}}),
+        false,
+    )
+    .unwrap();
     assert_eq!(live["status"]["active"], 1);
     // An apply of the status does.
     let status = Author { manager: "me", subresource: "status", time: LATER };
-    let result = apply(job, Some(&live), &config(job, &json!({"spec": {"parallelism": 50}, "status": {"active": 3}})), &status, false);
+    let result = apply(
+        job,
+        Some(&live),
+        &config(job, &json!({"spec": {"parallelism": 50}, "status": {"active": 3}})),
+        &status,
+        false,
+    );
     assert_eq!(
         result.unwrap_err().message,
-        "Apply failed with 1 conflict: conflict with \"controller\" with subresource \"status\" using batch/v1: .status.active"
+        "Apply failed with 1 conflict: conflict with \"controller\" with subresource \"status\" \
+         using batch/v1: .status.active"
     );
-    let applied = apply(job, Some(&live), &config(job, &json!({"status": {"ready": 3}})), &status, false).unwrap();
-    assert_eq!((applied.object["status"]["ready"].clone(), applied.object["spec"]["parallelism"].clone()), (json!(3), json!(1)));
+    let applied =
+        apply(job, Some(&live), &config(job, &json!({"status": {"ready": 3}})), &status, false)
+            .unwrap();
+    assert_eq!(
+        (applied.object["status"]["ready"].clone(), applied.object["spec"]["parallelism"].clone()),
+        (json!(3), json!(1))
+    );
 }
 
 #[test]
@@ -396,16 +601,31 @@ fn requests_may_replace_or_reset_the_owners() {
     let mut live = config(map, &json!({"data": {"x": "1"}}));
     create(map, &mut live, &author("a"));
     let stored = live["metadata"][FIELD].clone();
-    let entry = |manager: &str, fields: Value| json!({"manager": manager, "operation": "Apply", "apiVersion": "v1", "time": TIME, "fieldsType": "FieldsV1", "fieldsV1": fields});
+    let entry = |manager: &str, fields: Value| {
+        json!({
+            "manager": manager,
+            "operation": "Apply",
+            "apiVersion": "v1",
+            "time": TIME,
+            "fieldsType": "FieldsV1",
+            "fieldsV1": fields,
+        })
+    };
     let cases: Vec<(Value, Owners)> = vec![
         (json!([{}]), vec![]),
         (json!([]), vec![("a/Update", vec![".data", ".data.x"])]),
         (Value::Null, vec![("a/Update", vec![".data", ".data.x"])]),
-        (json!([{"manager": "b", "operation": "Steal", "fieldsV1": {}}]), vec![("a/Update", vec![".data", ".data.x"])]),
+        (
+            json!([{"manager": "b", "operation": "Steal", "fieldsV1": {}}]),
+            vec![("a/Update", vec![".data", ".data.x"])],
+        ),
         (json!([entry("b", json!({"zz": {}}))]), vec![("a/Update", vec![".data", ".data.x"])]),
         (json!([entry("b", json!({"f:data": {"f:x": {}}}))]), vec![("b/Apply", vec![".data.x"])]),
         (
-            json!([entry("b", json!({"f:data": {"f:x": {}}})), entry("b", json!({"f:data": {"f:y": {}}}))]),
+            json!([
+                entry("b", json!({"f:data": {"f:x": {}}})),
+                entry("b", json!({"f:data": {"f:y": {}}}))
+            ]),
             vec![("b/Apply", vec![".data.x", ".data.y"])],
         ),
         (stored, vec![("a/Update", vec![".data", ".data.x"])]),
@@ -414,7 +634,10 @@ fn requests_may_replace_or_reset_the_owners() {
         let mut new = live.clone();
         update(map, &mut new, &live, Some(&sent), &author("c"));
         let actual = owners(&new);
-        let actual: Owners = actual.iter().map(|(o, p)| (o.as_str(), p.iter().map(String::as_str).collect())).collect();
+        let actual: Owners = actual
+            .iter()
+            .map(|(o, p)| (o.as_str(), p.iter().map(String::as_str).collect()))
+            .collect();
         assert_eq!(actual, expected, "{sent}");
     }
     // Untracked objects stay untracked until the first apply.
@@ -426,10 +649,16 @@ fn requests_may_replace_or_reset_the_owners() {
     update(map, &mut new, &reset, None, &author("c"));
     assert!(new["metadata"].get(FIELD).is_none());
     let status = apply_as(map, Some(&new), "d", &json!({"data": {"y": "3"}}), false).unwrap_err();
-    assert_eq!(status.message, "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.y");
+    assert_eq!(
+        status.message,
+        "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.y"
+    );
     let forced = apply_as(map, Some(&new), "d", &json!({"data": {"y": "3"}}), true).unwrap();
     assert_eq!(owners(&forced)[0], ("d/Apply".to_owned(), vec![".data.y".to_owned()]));
-    assert_eq!(owners(&forced)[1], ("before-first-apply/Update".to_owned(), vec![".data".to_owned(), ".data.x".to_owned()]));
+    assert_eq!(
+        owners(&forced)[1],
+        ("before-first-apply/Update".to_owned(), vec![".data".to_owned(), ".data.x".to_owned()])
+    );
 }
 
 #[test]
@@ -437,13 +666,27 @@ fn repeated_apply_is_noop() {
     let job = kind("Job");
     let content = template(&json!([container("a", "i")]));
     let live = apply_as(job, None, "me", &content, false).unwrap();
-    let reapplied = apply(job, Some(&live), &config(job, &content), &Author { time: LATER, ..author("me") }, false).unwrap();
+    let reapplied = apply(
+        job,
+        Some(&live),
+        &config(job, &content),
+        &Author { time: LATER, ..author("me") },
+        false,
+    )
+    .unwrap();
     let mut new = reapplied.object.clone();
     defaults::apply(job, &mut new);
     reapplied.write_managed_fields(&mut new, Some(&live), &Author { time: LATER, ..author("me") });
     assert_eq!(new, live);
     // A second manager applying the same values still changes ownership.
-    let other = apply(job, Some(&live), &config(job, &content), &Author { time: LATER, ..author("other") }, false).unwrap();
+    let other = apply(
+        job,
+        Some(&live),
+        &config(job, &content),
+        &Author { time: LATER, ..author("other") },
+        false,
+    )
+    .unwrap();
     let mut new = live.clone();
     other.write_managed_fields(&mut new, Some(&live), &Author { time: LATER, ..author("other") });
     assert_eq!(new["metadata"][FIELD][1]["time"], LATER);
@@ -454,25 +697,52 @@ fn repeated_apply_is_noop() {
 fn kubectl_migrates_from_client_side_apply() {
     let job = kind("Job");
     let annotation = |parallelism: i64| {
-        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "x"}, "spec": {"parallelism": parallelism}}).to_string()
+        json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"name": "x"},
+            "spec": {"parallelism": parallelism},
+        })
+        .to_string()
     };
     let live = |annotated: i64| {
         let mut live = config(
             job,
-            &json!({"metadata": {"annotations": {"kubectl.kubernetes.io/last-applied-configuration": annotation(annotated)}}, "spec": {"parallelism": 1, "backoffLimit": 6}}),
+            &json!({
+                "metadata": {
+                    "annotations": {
+                        "kubectl.kubernetes.io/last-applied-configuration": annotation(annotated),
+                    },
+                },
+                "spec": {"parallelism": 1, "backoffLimit": 6},
+            }),
         );
         create(job, &mut live, &author("kubectl-client-side-apply"));
         live
     };
     let config = json!({"spec": {"parallelism": 4}});
-    assert!(apply_as(job, Some(&live(1)), "someone", &config, false).is_err(), "only kubectl migrates");
-    assert!(apply_as(job, Some(&live(2)), "kubectl", &config, false).is_err(), "the live value is not the one that was applied");
+    assert!(
+        apply_as(job, Some(&live(1)), "someone", &config, false).is_err(),
+        "only kubectl migrates"
+    );
+    assert!(
+        apply_as(job, Some(&live(2)), "kubectl", &config, false).is_err(),
+        "the live value is not the one that was applied"
+    );
     let migrated = apply_as(job, Some(&live(1)), "kubectl", &config, false).unwrap();
     assert_eq!(migrated["spec"]["parallelism"], 4);
-    let status = apply_as(job, Some(&live(1)), "kubectl", &json!({"spec": {"parallelism": 4, "backoffLimit": 1}}), false).unwrap_err();
+    let status = apply_as(
+        job,
+        Some(&live(1)),
+        "kubectl",
+        &json!({"spec": {"parallelism": 4, "backoffLimit": 1}}),
+        false,
+    )
+    .unwrap_err();
     assert_eq!(
         status.message,
-        "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using batch/v1: .spec.backoffLimit"
+        "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using \
+         batch/v1: .spec.backoffLimit"
     );
 }
 
@@ -482,13 +752,17 @@ fn rejects_missing_and_duplicate_list_keys() {
     let cases = [
         (
             json!({"spec": {"containers": [{"image": "i"}]}}),
-            ".spec.containers: element 0: associative list with keys has an element that omits key field \"name\" (and doesn't have default value)",
+            ".spec.containers: element 0: associative list with keys has an element that omits \
+             key field \"name\" (and doesn't have default value)",
         ),
         (
             json!({"spec": {"containers": [container("a", "i"), container("a", "j")]}}),
             ".spec.containers: duplicate entries for key [name=\"a\"]",
         ),
-        (json!({"metadata": {"finalizers": ["a/b", "a/b"]}}), ".metadata.finalizers: duplicate entries for key [=\"a/b\"]"),
+        (
+            json!({"metadata": {"finalizers": ["a/b", "a/b"]}}),
+            ".metadata.finalizers: duplicate entries for key [=\"a/b\"]",
+        ),
         (
             json!({"spec": {"containers": [{"name": "a", "env": [{"name": "X"}, {"name": "X"}]}]}}),
             ".spec.containers[name=\"a\"].env: duplicate entries for key [name=\"X\"]",
@@ -496,7 +770,10 @@ fn rejects_missing_and_duplicate_list_keys() {
     ];
     for (content, message) in cases {
         let status = apply_as(pod, None, "a", &content, false).unwrap_err();
-        assert_eq!(status.message, format!("failed to create typed patch object (/x; /v1, Kind=Pod): {message}"));
+        assert_eq!(
+            status.message,
+            format!("failed to create typed patch object (/x; /v1, Kind=Pod): {message}")
+        );
         assert_eq!(status.code, 400);
     }
 }
@@ -508,12 +785,16 @@ fn live_lists_may_have_items_with_equal_keys() {
     let content = json!({"spec": {"containers": [{"name": "a", "env": duplicates}]}});
     let mut live = config(pod, &content);
     create(pod, &mut live, &author("a"));
-    let live = apply_as(pod, Some(&live), "b", &json!({"metadata": {"labels": {"l": "1"}}}), false).unwrap();
+    let live = apply_as(pod, Some(&live), "b", &json!({"metadata": {"labels": {"l": "1"}}}), false)
+        .unwrap();
     assert_eq!(live["spec"]["containers"][0]["env"], duplicates);
     let mut new = live.clone();
     new["spec"]["containers"][0]["env"][1]["value"] = json!("3");
     update(pod, &mut new, &live, None, &author("c"));
-    assert_eq!(owners(&new).iter().find(|(o, _)| o == "c/Update").unwrap().1, [".spec.containers[name=\"a\"].env[name=\"X\"]"]);
+    assert_eq!(
+        owners(&new).iter().find(|(o, _)| o == "c/Update").unwrap().1,
+        [".spec.containers[name=\"a\"].env[name=\"X\"]"]
+    );
 }
 
 #[test]
@@ -525,7 +806,13 @@ fn caps_update_entries() {
         let mut new = live.clone();
         new["data"][format!("k{number}")] = json!("v");
         let (manager, time) = (format!("m{number:02}"), format!("2026-11-25T09:00:{number:02}Z"));
-        update(map, &mut new, &live, None, &Author { manager: &manager, subresource: "", time: &time });
+        update(
+            map,
+            &mut new,
+            &live,
+            None,
+            &Author { manager: &manager, subresource: "", time: &time },
+        );
         live = new;
     }
     let actual = owners(&live);
@@ -534,7 +821,9 @@ fn caps_update_entries() {
         actual[0],
         (
             "ancient-changes/Update".to_owned(),
-            [".data", ".data.k1", ".data.k2", ".data.k3", ".data.k4", ".data.k5", ".data.x"].map(str::to_owned).to_vec()
+            [".data", ".data.k1", ".data.k2", ".data.k3", ".data.k4", ".data.k5", ".data.x"]
+                .map(str::to_owned)
+                .to_vec()
         )
     );
     assert_eq!(actual[9].0, "m14/Update");
@@ -546,17 +835,46 @@ fn high_volume_objects_are_untracked() {
     assert!(!is_tracked_on_create(kind("Pod"), &owned));
     assert!(is_tracked_on_create(kind("Pod"), &json!({"metadata": {}})));
     assert!(is_tracked_on_create(kind("Job"), &owned));
-    assert!(!is_tracked_on_create(kind("Event"), &json!({})) && !is_tracked_on_create(kind("Lease"), &json!({})));
+    assert!(
+        !is_tracked_on_create(kind("Event"), &json!({}))
+            && !is_tracked_on_create(kind("Lease"), &json!({}))
+    );
 }
 
 #[test]
 fn fields_v1_is_canonical() {
-    let encoded = json!({"f:b": {}, "f:a": {"k:{\"z\":1,\"a\":\"x\"}": {".": {}, "f:q": {}}, "v:\"s\"": {}, "i:3": {}, "v:1": {}}});
+    let encoded = json!({
+        "f:b": {},
+        "f:a": {
+            "k:{\"z\":1,\"a\":\"x\"}": {".": {}, "f:q": {}},
+            "v:\"s\"": {},
+            "i:3": {},
+            "v:1": {},
+        },
+    });
     let set = fields_v1::decode(&encoded).unwrap();
-    let expected = json!({"f:a": {"k:{\"a\":\"x\",\"z\":1}": {".": {}, "f:q": {}}, "v:\"s\"": {}, "v:1": {}, "i:3": {}}, "f:b": {}});
+    let expected = json!({
+        "f:a": {
+            "k:{\"a\":\"x\",\"z\":1}": {".": {}, "f:q": {}},
+            "v:\"s\"": {},
+            "v:1": {},
+            "i:3": {},
+        },
+        "f:b": {},
+    });
     assert_eq!(fields_v1::encode(&set).to_string(), expected.to_string());
-    assert_eq!(set.paths(), [".a[a=\"x\",z=1]", ".a[a=\"x\",z=1].q", ".a[=\"s\"]", ".a[=1]", ".a[3]", ".b"]);
-    for bad in [json!({"b": {}}), json!({"x:b": {}}), json!({"k:[]": {}}), json!({"i:-1": {}}), json!({"f:a": 5}), json!("f:a")] {
+    assert_eq!(
+        set.paths(),
+        [".a[a=\"x\",z=1]", ".a[a=\"x\",z=1].q", ".a[=\"s\"]", ".a[=1]", ".a[3]", ".b"]
+    );
+    for bad in [
+        json!({"b": {}}),
+        json!({"x:b": {}}),
+        json!({"k:[]": {}}),
+        json!({"i:-1": {}}),
+        json!({"f:a": 5}),
+        json!("f:a"),
+    ] {
         assert!(fields_v1::decode(&bad).is_none(), "{bad}");
     }
     assert!(fields_v1::covers(&expected, &set) && fields_v1::touches(&expected, &set));

@@ -11,8 +11,7 @@ mod swagger;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use piecework_json::{Map, Value, json};
 
@@ -35,7 +34,12 @@ struct Document {
 pub fn v3_index() -> Value {
     let paths: Map = documents()
         .iter()
-        .map(|(path, document)| (path.clone(), json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={}", document.hash)})))
+        .map(|(path, document)| {
+            (
+                path.clone(),
+                json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={}", document.hash)}),
+            )
+        })
         .collect();
     json!({"paths": paths})
 }
@@ -43,7 +47,9 @@ pub fn v3_index() -> Value {
 /// Returns the JSON document and hash for a path such as `apis/batch/v1`, or `None` if it is not
 /// served.
 pub fn v3_text(group_version_path: &str) -> Option<(&'static str, &'static str)> {
-    documents().get(group_version_path).map(|document| (document.text.as_str(), document.hash.as_str()))
+    documents()
+        .get(group_version_path)
+        .map(|document| (document.text.as_str(), document.hash.as_str()))
 }
 
 /// Returns `/openapi/v2` as the protobuf message that older kubectl versions request.
@@ -64,7 +70,11 @@ fn swagger() -> Value {
 
 /// Returns a path such as `api/v1` or `apis/batch/v1`.
 fn group_version_path(kind: &Kind) -> String {
-    if kind.group.is_empty() { format!("api/{}", kind.version) } else { format!("apis/{}/{}", kind.group, kind.version) }
+    if kind.group.is_empty() {
+        format!("api/{}", kind.version)
+    } else {
+        format!("apis/{}/{}", kind.group, kind.version)
+    }
 }
 
 fn documents() -> &'static BTreeMap<String, Document> {
@@ -85,7 +95,8 @@ fn build(path: &str, kinds: &[&'static Kind]) -> Document {
     let mut components = schemas::Components::default();
     let mut all_paths = Map::new();
     for kind in kinds {
-        let add = if kind.verbs == ["create"] { paths::add_create_only_kind } else { paths::add_kind };
+        let add =
+            if kind.verbs == ["create"] { paths::add_create_only_kind } else { paths::add_kind };
         add(&format!("/{path}"), kind, &mut components, &mut all_paths);
     }
     let document = json!({

@@ -6,8 +6,10 @@
 use piecework_json::{Map, Value, json};
 
 use super::schemas::{Components, PATCH};
-use crate::kinds::{Kind, Subresource};
-use crate::schema;
+use crate::{
+    kinds::{Kind, Subresource},
+    schema,
+};
 
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
@@ -16,13 +18,18 @@ const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 type Parameter = (&'static str, &'static str, &'static str);
 
 const PRETTY: Parameter = ("pretty", "string", "If 'true', then the output is pretty printed.");
-const DRY_RUN: Parameter = ("dryRun", "string", "If `All`, process the request without persisting the result.");
-const FIELD_MANAGER: Parameter =
-    ("fieldManager", "string", "Name of the client making the change, at most 128 printable characters.");
+const DRY_RUN: Parameter =
+    ("dryRun", "string", "If `All`, process the request without persisting the result.");
+const FIELD_MANAGER: Parameter = (
+    "fieldManager",
+    "string",
+    "Name of the client making the change, at most 128 printable characters.",
+);
 const FIELD_VALIDATION: Parameter = (
     "fieldValidation",
     "string",
-    "How to handle unknown and duplicate fields: `Ignore` drops them, `Warn` (the default) also warns, `Strict` rejects the request.",
+    "How to handle unknown and duplicate fields: `Ignore` drops them, `Warn` (the default) also \
+     warns, `Strict` rejects the request.",
 );
 const FORCE: Parameter = ("force", "boolean", "Apply only: take ownership of conflicting fields.");
 
@@ -33,17 +40,33 @@ const LIST: &[Parameter] = &[
     ("labelSelector", "string", "Filter objects by their labels."),
     ("limit", "integer", "Maximum number of objects per page."),
     ("resourceVersion", "string", "The revision to list at or to watch from."),
-    ("resourceVersionMatch", "string", "How `resourceVersion` applies to a list: `NotOlderThan` or `Exact`."),
-    ("sendInitialEvents", "boolean", "Watches only: first send the existing objects, followed by a bookmark."),
+    (
+        "resourceVersionMatch",
+        "string",
+        "How `resourceVersion` applies to a list: `NotOlderThan` or `Exact`.",
+    ),
+    (
+        "sendInitialEvents",
+        "boolean",
+        "Watches only: first send the existing objects, followed by a bookmark.",
+    ),
     ("timeoutSeconds", "integer", "Maximum duration of the request in seconds."),
     ("watch", "boolean", "Stream changes instead of listing."),
 ];
 
 const DELETE: &[Parameter] = &[
     DRY_RUN,
-    ("gracePeriodSeconds", "integer", "Seconds before the object is deleted; 0 deletes it immediately."),
+    (
+        "gracePeriodSeconds",
+        "integer",
+        "Seconds before the object is deleted; 0 deletes it immediately.",
+    ),
     ("orphanDependents", "boolean", "Deprecated: use propagationPolicy."),
-    ("propagationPolicy", "string", "How to handle dependents: `Orphan`, `Background` or `Foreground`."),
+    (
+        "propagationPolicy",
+        "string",
+        "How to handle dependents: `Orphan`, `Background` or `Foreground`.",
+    ),
 ];
 
 /// The resource or subresource that an operation acts on.
@@ -67,12 +90,24 @@ fn main_resource(kind: &Kind) -> Target<'_> {
 }
 
 fn collection_path(root: &str, kind: &Kind) -> String {
-    if kind.namespaced() { format!("{root}/namespaces/{{namespace}}/{}", kind.plural) } else { format!("{root}/{}", kind.plural) }
+    if kind.namespaced() {
+        format!("{root}/namespaces/{{namespace}}/{}", kind.plural)
+    } else {
+        format!("{root}/{}", kind.plural)
+    }
 }
 
 /// Adds the path of a create-only kind.
-pub(super) fn add_create_only_kind(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
-    let operations = json!({"post": write(&main_resource(kind), "post", components), "parameters": path_parameters(kind, false)});
+pub(super) fn add_create_only_kind(
+    root: &str,
+    kind: &Kind,
+    components: &mut Components,
+    paths: &mut Map,
+) {
+    let operations = json!({
+        "post": write(&main_resource(kind), "post", components),
+        "parameters": path_parameters(kind, false),
+    });
     paths.insert(collection_path(root, kind), operations);
 }
 
@@ -98,7 +133,10 @@ pub(super) fn add_kind(root: &str, kind: &Kind, components: &mut Components, pat
     paths.insert(object_path.clone(), Value::Object(operations));
 
     for subresource in kind.subresources {
-        paths.insert(format!("{object_path}/{}", subresource.name), subresource_operations(kind, subresource, components));
+        paths.insert(
+            format!("{object_path}/{}", subresource.name),
+            subresource_operations(kind, subresource, components),
+        );
     }
     if kind.namespaced() {
         let mut operations = Map::new();
@@ -107,17 +145,29 @@ pub(super) fn add_kind(root: &str, kind: &Kind, components: &mut Components, pat
     }
 }
 
-fn subresource_operations(kind: &Kind, subresource: &Subresource, components: &mut Components) -> Value {
-    let (group, version, body_kind) = subresource.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
-    let api_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
-    let definition = schema::by_kind(&api_version, body_kind).map_or(kind.definition, |found| found.name.as_str());
+fn subresource_operations(
+    kind: &Kind,
+    subresource: &Subresource,
+    components: &mut Components,
+) -> Value {
+    let (group, version, body_kind) =
+        subresource.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
+    let api_version =
+        if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
+    let definition = schema::by_kind(&api_version, body_kind)
+        .map_or(kind.definition, |found| found.name.as_str());
     let mut suffix = subresource.name.to_owned();
     if let Some(first) = suffix.get_mut(0..1) {
         first.make_ascii_uppercase();
     }
-    let target =
-        Target { kind, suffix, definition: definition.to_owned(), body: (group.to_owned(), version.to_owned(), body_kind.to_owned()) };
-    let connect_subresource = CONNECT_SUBRESOURCES.iter().find(|(name, _)| *name == subresource.name);
+    let target = Target {
+        kind,
+        suffix,
+        definition: definition.to_owned(),
+        body: (group.to_owned(), version.to_owned(), body_kind.to_owned()),
+    };
+    let connect_subresource =
+        CONNECT_SUBRESOURCES.iter().find(|(name, _)| *name == subresource.name);
     let mut operations = Map::new();
     for verb in subresource.verbs {
         let method = match *verb {
@@ -138,7 +188,15 @@ fn subresource_operations(kind: &Kind, subresource: &Subresource, components: &m
 }
 
 fn path_parameters(kind: &Kind, has_name: bool) -> Value {
-    let parameter = |name: &str, description: String| json!({"name": name, "in": "path", "required": true, "description": description, "schema": {"type": "string"}});
+    let parameter = |name: &str, description: String| {
+        json!({
+            "name": name,
+            "in": "path",
+            "required": true,
+            "description": description,
+            "schema": {"type": "string"},
+        })
+    };
     let mut parameters = Vec::new();
     if has_name {
         parameters.push(parameter("name", format!("name of the {}", kind.kind)));
@@ -162,7 +220,8 @@ fn queries(parameters: &[Parameter]) -> Value {
 fn operation(target: &Target, verb: &str, action: &str, description: &str) -> Map {
     let kind = target.kind;
     let scope = if kind.namespaced() { "Namespaced" } else { "" };
-    let mut group = kind.group.split('.').next().filter(|g| !g.is_empty()).unwrap_or("core").to_owned();
+    let mut group =
+        kind.group.split('.').next().filter(|g| !g.is_empty()).unwrap_or("core").to_owned();
     if let Some(first) = group.get_mut(0..1) {
         first.make_ascii_uppercase();
     }
@@ -174,7 +233,11 @@ fn operation(target: &Target, verb: &str, action: &str, description: &str) -> Ma
         "description": description,
         "operationId": format!("{verb}{group}{version}{scope}{}{}", kind.kind, target.suffix),
         "x-kubernetes-action": action,
-        "x-kubernetes-group-version-kind": {"group": body_group, "version": body_version, "kind": body_kind},
+        "x-kubernetes-group-version-kind": {
+            "group": body_group,
+            "version": body_version,
+            "kind": body_kind,
+        },
     });
     match value {
         Value::Object(map) => map,
@@ -187,19 +250,29 @@ fn json_response(schema: &Value) -> Value {
 }
 
 fn read(target: &Target, components: &mut Components) -> Value {
-    let mut operation = operation(target, "read", "get", &format!("read the specified {}", target.kind.kind));
-    operation.insert("responses", json!({"200": json_response(&components.reference(&target.definition))}));
+    let mut operation =
+        operation(target, "read", "get", &format!("read the specified {}", target.kind.kind));
+    operation.insert(
+        "responses",
+        json!({"200": json_response(&components.reference(&target.definition))}),
+    );
     Value::Object(operation)
 }
 
 fn list(target: &Target, all_namespaces: bool, components: &mut Components) -> Value {
-    let mut operation = operation(target, "list", "list", &format!("list or watch objects of kind {}", target.kind.kind));
+    let mut operation = operation(
+        target,
+        "list",
+        "list",
+        &format!("list or watch objects of kind {}", target.kind.kind),
+    );
     if all_namespaces && let Some(Value::String(id)) = operation.get_mut("operationId") {
         *id = (id.replacen("Namespaced", "", 1) + "ForAllNamespaces").into();
     }
     operation.insert("parameters", queries(LIST));
     let name = format!("{}List", target.definition);
-    let list = schema::definition(&name).map_or_else(|| json!({"type": "object"}), |found| components.reference(&found.name));
+    let list = schema::definition(&name)
+        .map_or_else(|| json!({"type": "object"}), |found| components.reference(&found.name));
     operation.insert("responses", json!({"200": json_response(&list)}));
     Value::Object(operation)
 }
@@ -218,13 +291,16 @@ fn write(target: &Target, method: &str, components: &mut Components) -> Value {
         "put" => ("replace", "replace the specified"),
         _ => ("patch", "partially update the specified"),
     };
-    let mut operation = operation(target, verb, method, &format!("{description} {}", target.body.2));
+    let mut operation =
+        operation(target, verb, method, &format!("{description} {}", target.body.2));
     let object = components.reference(&target.definition);
     let mut parameters = vec![DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION];
     let content = if method == "patch" {
         parameters.push(FORCE);
         let patch = components.reference(PATCH);
-        Value::Object(PATCH_TYPES.iter().map(|name| ((*name).to_owned(), json!({"schema": patch}))).collect())
+        Value::Object(
+            PATCH_TYPES.iter().map(|name| ((*name).to_owned(), json!({"schema": patch}))).collect(),
+        )
     } else {
         json!({"*/*": {"schema": object}})
     };
@@ -240,15 +316,28 @@ fn write(target: &Target, method: &str, components: &mut Components) -> Value {
 }
 
 fn delete(target: &Target, collection: bool, components: &mut Components) -> Value {
-    let (verb, action) = if collection { ("deleteCollection", "deletecollection") } else { ("delete", "delete") };
+    let (verb, action) =
+        if collection { ("deleteCollection", "deletecollection") } else { ("delete", "delete") };
     let summary = if collection { "delete collection of" } else { "delete a" };
     let mut operation = operation(target, verb, action, &format!("{summary} {}", target.kind.kind));
     let selectors: &[Parameter] = if collection { LIST } else { &[] };
-    let parameters: Vec<Parameter> =
-        DELETE.iter().chain(selectors.iter().filter(|(name, ..)| !matches!(*name, "watch" | "allowWatchBookmarks"))).copied().collect();
+    let parameters: Vec<Parameter> = DELETE
+        .iter()
+        .chain(
+            selectors.iter().filter(|(name, ..)| !matches!(*name, "watch" | "allowWatchBookmarks")),
+        )
+        .copied()
+        .collect();
     operation.insert("parameters", queries(&parameters));
-    operation.insert("requestBody", json!({"content": {"*/*": {"schema": components.reference(DELETE_OPTIONS)}}}));
-    let response = if target.kind.delete_returns_object && !collection { target.definition.as_str() } else { STATUS };
+    operation.insert(
+        "requestBody",
+        json!({"content": {"*/*": {"schema": components.reference(DELETE_OPTIONS)}}}),
+    );
+    let response = if target.kind.delete_returns_object && !collection {
+        target.definition.as_str()
+    } else {
+        STATUS
+    };
     let response = json_response(&components.reference(response));
     operation.insert("responses", json!({"200": response, "202": response}));
     Value::Object(operation)
@@ -263,7 +352,11 @@ const CONNECT_SUBRESOURCES: &[(&str, &[Parameter])] = &[
             ("stderr", "boolean", "Stream standard error; the default is true."),
             ("stdin", "boolean", "Stream standard input; the default is false."),
             ("stdout", "boolean", "Stream standard output; the default is true."),
-            ("tty", "boolean", "Attach as a TTY and send terminal resize events; the default is false."),
+            (
+                "tty",
+                "boolean",
+                "Attach as a TTY and send terminal resize events; the default is false.",
+            ),
         ],
     ),
     (
@@ -277,16 +370,32 @@ const CONNECT_SUBRESOURCES: &[(&str, &[Parameter])] = &[
             ("tty", "boolean", "Allocate a TTY; the default is false."),
         ],
     ),
-    ("portforward", &[("ports", "integer", "A port to forward; needed with the WebSocket protocol `v4.channel.k8s.io`.")]),
+    (
+        "portforward",
+        &[(
+            "ports",
+            "integer",
+            "A port to forward; needed with the WebSocket protocol `v4.channel.k8s.io`.",
+        )],
+    ),
     ("proxy", &[]),
 ];
 
 fn connect(target: &Target, subresource: &str, method: &str, parameters: &[Parameter]) -> Value {
     let uppercase = method.to_ascii_uppercase();
-    let description = format!("connect {uppercase} requests to {subresource} of {}", target.kind.kind);
-    let mut operation = operation(target, &format!("connect{}{}", &uppercase[..1], &method[1..]), "connect", &description);
+    let description =
+        format!("connect {uppercase} requests to {subresource} of {}", target.kind.kind);
+    let mut operation = operation(
+        target,
+        &format!("connect{}{}", &uppercase[..1], &method[1..]),
+        "connect",
+        &description,
+    );
     operation.insert("parameters", queries(parameters));
-    operation.insert("responses", json!({"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}}));
+    operation.insert(
+        "responses",
+        json!({"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}}),
+    );
     Value::Object(operation)
 }
 
@@ -305,6 +414,11 @@ fn log(target: &Target) -> Value {
             ("timestamps", "boolean", "Prefix each line with its timestamp."),
         ]),
     );
-    operation.insert("responses", json!({"200": {"description": "OK", "content": {"text/plain": {"schema": {"type": "string"}}}}}));
+    operation.insert(
+        "responses",
+        json!({
+            "200": {"description": "OK", "content": {"text/plain": {"schema": {"type": "string"}}}},
+        }),
+    );
     Value::Object(operation)
 }

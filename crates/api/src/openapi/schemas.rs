@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use piecework_json::{Map, Value, json};
 
-use crate::schema::descriptions;
-use crate::schema::{self, Definition, Field, ListType, Type};
+use crate::schema::{self, Definition, Field, ListType, Type, descriptions};
 
 /// The name of a definition and its schema without the description.
 type ValueDefinition = (&'static str, fn() -> Value);
@@ -17,11 +16,17 @@ const VALUES: &[ValueDefinition] = &[
     (FIELDS_V1, || json!({"type": "object"})),
     (MICRO_TIME, || json!({"type": "string", "format": "date-time"})),
     (TIME, || json!({"type": "string", "format": "date-time"})),
-    (INT_OR_STRING, || json!({"oneOf": [{"type": "integer"}, {"type": "string"}], "format": "int-or-string"})),
     (
-        PATCH,
-        || json!({"type": "object", "description": "Patch is provided to give a concrete name and type to the body of a PATCH request."}),
+        INT_OR_STRING,
+        || json!({"oneOf": [{"type": "integer"}, {"type": "string"}], "format": "int-or-string"}),
     ),
+    (PATCH, || {
+        json!({
+            "type": "object",
+            "description": "Patch is provided to give a concrete name and type to the body of a \
+                 PATCH request.",
+        })
+    }),
 ];
 
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
@@ -67,7 +72,10 @@ impl Components {
 
     /// Returns all referenced schemas, sorted by name.
     pub(super) fn finish(self) -> Map {
-        self.used.into_iter().filter_map(|name| schema_of(&name).map(|schema| (name, schema))).collect()
+        self.used
+            .into_iter()
+            .filter_map(|name| schema_of(&name).map(|schema| (name, schema)))
+            .collect()
     }
 }
 
@@ -90,17 +98,25 @@ fn object_schema(definition: &Definition) -> Value {
         schema.insert("description", json!(description));
     }
     schema.insert("type", json!("object"));
-    let required: Vec<&str> = definition.fields.iter().filter(|f| f.required).map(|f| f.name.as_str()).collect();
+    let required: Vec<&str> =
+        definition.fields.iter().filter(|f| f.required).map(|f| f.name.as_str()).collect();
     if !required.is_empty() {
         schema.insert("required", json!(required));
     }
     if !definition.fields.is_empty() {
-        let properties: Map = definition.fields.iter().map(|field| (field.name.clone(), property(definition, field))).collect();
+        let properties: Map = definition
+            .fields
+            .iter()
+            .map(|field| (field.name.clone(), property(definition, field)))
+            .collect();
         schema.insert("properties", Value::Object(properties));
     }
     if !definition.kinds.is_empty() {
-        let kinds: Vec<Value> =
-            definition.kinds.iter().map(|(group, version, kind)| json!({"group": group, "version": version, "kind": kind})).collect();
+        let kinds: Vec<Value> = definition
+            .kinds
+            .iter()
+            .map(|(group, version, kind)| json!({"group": group, "version": version, "kind": kind}))
+            .collect();
         schema.insert("x-kubernetes-group-version-kind", json!(kinds));
     }
     if definition.atomic {
@@ -134,15 +150,22 @@ fn property(definition: &Definition, field: &Field) -> Value {
         }
     }
     if field.map_type_declared {
-        siblings.insert("x-kubernetes-map-type", json!(if field.atomic_map { "atomic" } else { "granular" }));
+        siblings.insert(
+            "x-kubernetes-map-type",
+            json!(if field.atomic_map { "atomic" } else { "granular" }),
+        );
     }
     if let Some(key) = &field.patch.merge_key {
         siblings.insert("x-kubernetes-patch-merge-key", json!(key));
     }
-    let strategies: Vec<&str> = [(field.patch.merge, "merge"), (field.patch.replace, "replace"), (field.patch.retain_keys, "retainKeys")]
-        .iter()
-        .filter_map(|(set, name)| set.then_some(*name))
-        .collect();
+    let strategies: Vec<&str> = [
+        (field.patch.merge, "merge"),
+        (field.patch.replace, "replace"),
+        (field.patch.retain_keys, "retainKeys"),
+    ]
+    .iter()
+    .filter_map(|(set, name)| set.then_some(*name))
+    .collect();
     if !strategies.is_empty() {
         siblings.insert("x-kubernetes-patch-strategy", json!(strategies.join(",")));
     }
@@ -177,7 +200,9 @@ fn type_schema(field_type: &Type) -> Value {
         Type::Bytes => json!({"type": "string", "format": "byte"}),
         Type::Object(id) => reference(&id.get().name),
         Type::List(element) => json!({"type": "array", "items": type_schema(element)}),
-        Type::Map(element) => json!({"type": "object", "additionalProperties": type_schema(element)}),
+        Type::Map(element) => {
+            json!({"type": "object", "additionalProperties": type_schema(element)})
+        }
         Type::Quantity => reference(QUANTITY),
         Type::Any => reference(FIELDS_V1),
         Type::MicroTime => reference(MICRO_TIME),

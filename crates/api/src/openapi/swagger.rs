@@ -54,9 +54,12 @@ fn operation(operation: &Value) -> Value {
     let mut all = parameters(&result.remove("parameters").unwrap_or_default());
     if let Some(body) = body {
         let content = body["content"].as_object();
-        let mut consumes: Vec<&Text> = content.into_iter().flat_map(|content| content.keys()).collect();
+        let mut consumes: Vec<&Text> =
+            content.into_iter().flat_map(|content| content.keys()).collect();
         consumes.sort_by_key(|name| PATCH_TYPES.iter().position(|known| known == name));
-        let schema = content.and_then(|content| content.values().next()).map(|content| self::schema(&content["schema"]));
+        let schema = content
+            .and_then(|content| content.values().next())
+            .map(|content| self::schema(&content["schema"]));
         let mut parameter = json!({"name": "body", "in": "body", "schema": schema});
         if body["required"] == true {
             parameter["required"] = Value::Bool(true);
@@ -68,7 +71,9 @@ fn operation(operation: &Value) -> Value {
     }
     let mut produces = Vec::new();
     let mut responses = Map::new();
-    for (code, response) in result.remove("responses").as_ref().and_then(Value::as_object).into_iter().flatten() {
+    for (code, response) in
+        result.remove("responses").as_ref().and_then(Value::as_object).into_iter().flatten()
+    {
         let mut flat = json!({"description": response["description"]});
         for (media, content) in response["content"].as_object().into_iter().flatten() {
             flat["schema"] = schema(&content["schema"]);
@@ -105,7 +110,10 @@ fn schema(value: &Value) -> Value {
                         result.insert("type", json!("string"));
                     }
                     ("properties", Value::Object(properties)) => {
-                        let properties: Map = properties.iter().map(|(name, value)| (name.clone(), schema(value))).collect();
+                        let properties: Map = properties
+                            .iter()
+                            .map(|(name, value)| (name.clone(), schema(value)))
+                            .collect();
                         result.insert(name.clone(), Value::Object(properties));
                     }
                     ("items" | "additionalProperties", inner) => {

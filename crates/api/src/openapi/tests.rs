@@ -9,7 +9,8 @@ use super::*;
 
 fn v3_document(group_version_path: &str) -> Option<(Value, String)> {
     let (text, hash) = v3_text(group_version_path)?;
-    let document = serde_json::from_str(text).expect("the document was printed by the same library");
+    let document =
+        serde_json::from_str(text).expect("the document was printed by the same library");
     Some((document, hash.to_owned()))
 }
 
@@ -18,10 +19,16 @@ fn index_lists_group_versions_with_hashes() {
     let index = v3_index();
     let paths = index["paths"].as_object().unwrap();
     let mut expected: BTreeSet<String> = kinds::kinds().iter().map(group_version_path).collect();
-    expected.extend(["apis/authentication.k8s.io/v1".to_owned(), "apis/authorization.k8s.io/v1".to_owned()]);
+    expected.extend([
+        "apis/authentication.k8s.io/v1".to_owned(),
+        "apis/authorization.k8s.io/v1".to_owned(),
+    ]);
     assert_eq!(paths.keys().map(ToString::to_string).collect::<BTreeSet<_>>(), expected);
     let (_, hash) = v3_document("apis/batch/v1").unwrap();
-    assert_eq!(paths["apis/batch/v1"]["serverRelativeURL"], format!("/openapi/v3/apis/batch/v1?hash={hash}"));
+    assert_eq!(
+        paths["apis/batch/v1"]["serverRelativeURL"],
+        format!("/openapi/v3/apis/batch/v1?hash={hash}")
+    );
     assert!(v3_document("apis/nothing/v1").is_none());
 }
 
@@ -37,12 +44,21 @@ fn every_kind_supports_field_validation_and_explain() {
             .map(|path| &path["patch"])
             .find(|patch| patch["x-kubernetes-group-version-kind"] == gvk)
             .unwrap();
-        let names: Vec<&str> = patch["parameters"].as_array().unwrap().iter().map(|p| p["name"].as_str().unwrap()).collect();
+        let names: Vec<&str> = patch["parameters"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|p| p["name"].as_str().unwrap())
+            .collect();
         for name in ["dryRun", "fieldManager", "fieldValidation", "force"] {
             assert!(names.contains(&name), "{}: {name}", kind.kind);
         }
         let schema = &document["components"]["schemas"][kind.definition];
-        assert!(schema["x-kubernetes-group-version-kind"].as_array().unwrap().contains(&gvk), "{}", kind.kind);
+        assert!(
+            schema["x-kubernetes-group-version-kind"].as_array().unwrap().contains(&gvk),
+            "{}",
+            kind.kind
+        );
         assert!(!schema["description"].as_str().unwrap().is_empty());
     }
 }
@@ -52,8 +68,15 @@ fn create_only_kinds_have_schema_and_post() {
     let (document, _) = v3_document("apis/authorization.k8s.io/v1").unwrap();
     let path = &document["paths"]["/apis/authorization.k8s.io/v1/namespaces/{namespace}/localsubjectaccessreviews"];
     assert_eq!(path.as_object().unwrap().keys().collect::<Vec<_>>(), ["parameters", "post"]);
-    assert!(document["components"]["schemas"]["io.k8s.api.authorization.v1.SubjectAccessReviewSpec"].is_object());
-    assert!(v3_document("api/v1").unwrap().0["paths"]["/api/v1/namespaces/{namespace}/bindings"]["post"].is_object());
+    assert!(
+        document["components"]["schemas"]["io.k8s.api.authorization.v1.SubjectAccessReviewSpec"]
+            .is_object()
+    );
+    assert!(
+        v3_document("api/v1").unwrap().0["paths"][
+            "/api/v1/namespaces/{namespace}/bindings"
+        ]["post"].is_object()
+    );
 }
 
 fn collect_references<'v>(value: &'v Value, found: &mut BTreeSet<&'v str>) {
@@ -81,7 +104,12 @@ fn references_resolve_and_operation_ids_are_unique() {
             assert!(document["components"]["schemas"][name].is_object(), "{path}: {reference}");
         }
         let mut ids = BTreeSet::new();
-        for operation in document["paths"].as_object().unwrap().values().flat_map(|p| p.as_object().unwrap().values()) {
+        for operation in document["paths"]
+            .as_object()
+            .unwrap()
+            .values()
+            .flat_map(|p| p.as_object().unwrap().values())
+        {
             if let Some(id) = operation["operationId"].as_str() {
                 assert!(ids.insert(id.to_owned()), "{path}: {id} twice");
             }
@@ -98,8 +126,12 @@ fn fields_carry_their_extensions() {
     assert_eq!(containers["x-kubernetes-list-map-keys"], json!(["name"]));
     assert_eq!(containers["x-kubernetes-patch-merge-key"], "name");
     assert_eq!(spec["properties"]["volumes"]["x-kubernetes-patch-strategy"], "merge,retainKeys");
-    let template = &document["components"]["schemas"]["io.k8s.api.batch.v1.JobSpec"]["properties"]["template"];
-    assert_eq!(template["allOf"][0]["$ref"], "#/components/schemas/io.k8s.api.core.v1.PodTemplateSpec");
+    let template =
+        &document["components"]["schemas"]["io.k8s.api.batch.v1.JobSpec"]["properties"]["template"];
+    assert_eq!(
+        template["allOf"][0]["$ref"],
+        "#/components/schemas/io.k8s.api.core.v1.PodTemplateSpec"
+    );
     assert!(template["description"].is_string());
 }
 
@@ -112,7 +144,9 @@ fn assert_references_resolve(value: &Value, document: &Value) {
             }
             map.values().for_each(|value| assert_references_resolve(value, document));
         }
-        Value::Array(list) => list.iter().for_each(|value| assert_references_resolve(value, document)),
+        Value::Array(list) => {
+            list.iter().for_each(|value| assert_references_resolve(value, document))
+        }
         _ => {}
     }
 }
@@ -122,20 +156,36 @@ fn swagger_matches_v3() {
     let document: Value = serde_json::from_str(v2_text()).unwrap();
     assert_references_resolve(&document, &document);
     assert_eq!(document["swagger"], "2.0");
-    let containers = &document["definitions"]["io.k8s.api.core.v1.PodSpec"]["properties"]["containers"];
+    let containers =
+        &document["definitions"]["io.k8s.api.core.v1.PodSpec"]["properties"]["containers"];
     assert_eq!(containers["x-kubernetes-list-map-keys"], json!(["name"]));
     assert_eq!(containers["items"]["$ref"], "#/definitions/io.k8s.api.core.v1.Container");
-    let template = &document["definitions"]["io.k8s.api.batch.v1.JobSpec"]["properties"]["template"];
+    let template =
+        &document["definitions"]["io.k8s.api.batch.v1.JobSpec"]["properties"]["template"];
     assert_eq!(template["$ref"], "#/definitions/io.k8s.api.core.v1.PodTemplateSpec");
     assert!(template["description"].is_string());
-    assert_eq!(document["definitions"]["io.k8s.apimachinery.pkg.util.intstr.IntOrString"]["type"], "string");
+    assert_eq!(
+        document["definitions"]["io.k8s.apimachinery.pkg.util.intstr.IntOrString"]["type"],
+        "string"
+    );
     let patch = &document["paths"]["/apis/batch/v1/namespaces/{namespace}/jobs/{name}"]["patch"];
     let parameters = patch["parameters"].as_array().unwrap();
-    assert_eq!((parameters[0]["name"].as_str(), parameters[0]["in"].as_str()), (Some("body"), Some("body")));
-    assert!(parameters.iter().any(|p| p["name"] == "fieldValidation" && p["in"] == "query" && p["type"] == "string"));
+    assert_eq!(
+        (parameters[0]["name"].as_str(), parameters[0]["in"].as_str()),
+        (Some("body"), Some("body"))
+    );
+    assert!(
+        parameters
+            .iter()
+            .any(|p| p["name"] == "fieldValidation" && p["in"] == "query" && p["type"] == "string")
+    );
     assert!(patch["consumes"].as_array().unwrap().contains(&json!("application/apply-patch+yaml")));
     for kind in kinds::kinds() {
-        assert!(document["definitions"][kind.definition]["x-kubernetes-group-version-kind"].is_array(), "{}", kind.kind);
+        assert!(
+            document["definitions"][kind.definition]["x-kubernetes-group-version-kind"].is_array(),
+            "{}",
+            kind.kind
+        );
     }
 }
 
@@ -174,7 +224,11 @@ fn read(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
 /// Returns the value of the map entry `{1: name, 2: value}`.
 fn entry<'b>(fields: &[(u64, &'b [u8])], number: u64, name: &str) -> &'b [u8] {
     let pairs = fields.iter().filter(|(n, _)| *n == number).map(|(_, bytes)| read(bytes));
-    pairs.into_iter().find(|pair| pair[0] == (1, name.as_bytes())).unwrap_or_else(|| panic!("{name}"))[1].1
+    pairs
+        .into_iter()
+        .find(|pair| pair[0] == (1, name.as_bytes()))
+        .unwrap_or_else(|| panic!("{name}"))[1]
+        .1
 }
 
 #[test]

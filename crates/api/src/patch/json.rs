@@ -4,7 +4,8 @@
 //! small patch from using excessive memory or CPU.
 
 use json_patch::{
-    AddOperation, CopyOperation, MoveOperation, Patch, PatchError, PatchOperation, RemoveOperation, ReplaceOperation, jsonptr::Pointer,
+    AddOperation, CopyOperation, MoveOperation, Patch, PatchError, PatchOperation, RemoveOperation,
+    ReplaceOperation, jsonptr::Pointer,
 };
 use serde_json::Value;
 
@@ -26,43 +27,60 @@ pub const MAX_SHIFTED_ELEMENTS: usize = 20_000_000;
 pub const MAX_DEPTH: usize = 100;
 
 /// Applies a patch, converting to and from the `serde_json` values that `json_patch` requires.
-pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value) -> Result<piecework_json::Value, Status> {
-    let Some(list) = patch.as_array() else { return Err(Status::bad_request(type_mismatch(&patch, "jsonpatch.Patch"))) };
+pub(super) fn apply(
+    object: &piecework_json::Value,
+    patch: piecework_json::Value,
+) -> Result<piecework_json::Value, Status> {
+    let Some(list) = patch.as_array() else {
+        return Err(Status::bad_request(type_mismatch(&patch, "jsonpatch.Patch")));
+    };
     if let Some(other) = list.iter().find(|operation| !operation.is_object()) {
         return Err(Status::bad_request(type_mismatch(other, "jsonpatch.Operation")));
     }
     let count = list.len();
     if count > MAX_OPERATIONS {
-        let message =
-            format!("Request entity too large: The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}");
+        let message = format!(
+            "Request entity too large: The allowed maximum operations in a JSON patch is \
+             {MAX_OPERATIONS}, got {count}"
+        );
         return Err(Status::failure(413, "RequestEntityTooLarge", message));
     }
     // Unknown operations are reported like failed ones.
-    let Patch(operations) = piecework_json::from_value(&patch).map_err(|error| Status::patch_rejected(error.to_string()))?;
+    let Patch(operations) = piecework_json::from_value(&patch)
+        .map_err(|error| Status::patch_rejected(error.to_string()))?;
     let mut result = Value::from(object);
     let (mut copied, mut shifted) = (0, 0_usize);
     for operation in operations {
         let operation = negative_index::resolve(operation, &result);
         let (source, literal) = match &operation {
-            PatchOperation::Copy(CopyOperation { from, .. }) | PatchOperation::Move(MoveOperation { from, .. }) => {
+            PatchOperation::Copy(CopyOperation { from, .. })
+            | PatchOperation::Move(MoveOperation { from, .. }) => {
                 (from.resolve(&result).ok(), None)
             }
-            PatchOperation::Add(AddOperation { value, .. }) | PatchOperation::Replace(ReplaceOperation { value, .. }) => {
-                (None, Some(value))
-            }
+            PatchOperation::Add(AddOperation { value, .. })
+            | PatchOperation::Replace(ReplaceOperation { value, .. }) => (None, Some(value)),
             PatchOperation::Remove(_) | PatchOperation::Test(_) => (None, None),
         };
         copied += source.map_or(0, |source| source.to_string().len());
         if copied > MAX_COPIED_BYTES {
-            let message = format!("Request entity too large: the copy operations of the patch add more than {MAX_COPIED_BYTES} bytes");
+            let message = format!(
+                "Request entity too large: the copy operations of the patch add more than \
+                 {MAX_COPIED_BYTES} bytes"
+            );
             return Err(Status::failure(413, "RequestEntityTooLarge", message));
         }
-        if source.or(literal).is_some_and(|value| operation.path().count() + depth(value) > MAX_DEPTH) {
-            return Err(Status::bad_request(format!("the patch nests values more than {MAX_DEPTH} deep")));
+        if source
+            .or(literal)
+            .is_some_and(|value| operation.path().count() + depth(value) > MAX_DEPTH)
+        {
+            return Err(Status::bad_request(format!(
+                "the patch nests values more than {MAX_DEPTH} deep"
+            )));
         }
         shifted = shifted.saturating_add(shift_cost(&operation, &result));
         if shifted > MAX_SHIFTED_ELEMENTS {
-            let message = "Request entity too large: the operations of the patch move too many elements of lists";
+            let message = "Request entity too large: the operations of the patch move too many \
+                 elements of lists";
             return Err(Status::failure(413, "RequestEntityTooLarge", message));
         }
         if is_null_test_of_absent_field(&operation, &result) {
@@ -76,7 +94,8 @@ pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value
             }
             operation => operation,
         };
-        apply_operation(&mut result, operation).map_err(|error| Status::patch_rejected(error.to_string()))?;
+        apply_operation(&mut result, operation)
+            .map_err(|error| Status::patch_rejected(error.to_string()))?;
     }
     Ok(result.into())
 }
@@ -95,9 +114,15 @@ fn apply_operation(document: &mut Value, operation: PatchOperation) -> Result<()
         && negative_index::is_used_in(&moved.path)
         && let Ok(value) = moved.from.resolve(document).cloned()
     {
-        let (removal, addition) = (RemoveOperation { path: moved.from.clone() }, AddOperation { path: moved.path.clone(), value });
+        let (removal, addition) = (
+            RemoveOperation { path: moved.from.clone() },
+            AddOperation { path: moved.path.clone(), value },
+        );
         json_patch::patch_unsafe(document, &[PatchOperation::Remove(removal)])?;
-        return apply_operation(document, negative_index::resolve(PatchOperation::Add(addition), document));
+        return apply_operation(
+            document,
+            negative_index::resolve(PatchOperation::Add(addition), document),
+        );
     }
     json_patch::patch_unsafe(document, &[operation])
 }

@@ -13,11 +13,10 @@ mod property_tests;
 #[cfg(test)]
 mod tests;
 
+pub use json::{MAX_COPIED_BYTES, MAX_OPERATIONS};
 use piecework_json::Value;
 
 use crate::{decode::json_kind, schema, status::Status};
-
-pub use json::{MAX_COPIED_BYTES, MAX_OPERATIONS};
 
 /// The patch format, selected by the request's `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,21 +35,29 @@ pub enum PatchType {
 ///
 /// Returns a 400 status for a malformed patch, 413 if it exceeds a size limit, 415 for a strategic
 /// merge without a schema, and 422 if a JSON patch operation fails.
-pub fn apply(definition: &str, mut object: Value, kind: PatchType, patch: Value) -> Result<Value, Status> {
+pub fn apply(
+    definition: &str,
+    mut object: Value,
+    kind: PatchType,
+    patch: Value,
+) -> Result<Value, Status> {
     match kind {
         PatchType::Json => json::apply(&object, patch),
         PatchType::Merge => {
-            require_object(&patch).map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
+            require_object(&patch)
+                .map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
             merge::apply(&mut object, &patch);
             Ok(object)
         }
         PatchType::StrategicMerge => {
             require_object(&patch).map_err(Status::bad_request)?;
             let Some(definition) = schema::definition(definition) else {
-                let message = "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json";
+                let message = "the body of the request was in an unknown format - accepted media \
+                     types include: application/json-patch+json, application/merge-patch+json";
                 return Err(Status::failure(415, "UnsupportedMediaType", message));
             };
-            strategic::apply(definition, object, patch).map_err(|error| Status::bad_request(error.to_string()))
+            strategic::apply(definition, object, patch)
+                .map_err(|error| Status::bad_request(error.to_string()))
         }
     }
 }

@@ -16,7 +16,11 @@ pub(super) fn is_used_in(path: &Pointer) -> bool {
 }
 
 fn offset_from_end(token: &Token<'_>) -> Option<usize> {
-    token.encoded().strip_prefix('-').filter(|digits| !digits.starts_with('+')).and_then(|digits| digits.parse().ok())
+    token
+        .encoded()
+        .strip_prefix('-')
+        .filter(|digits| !digits.starts_with('+'))
+        .and_then(|digits| digits.parse().ok())
 }
 
 /// Rewrites an operation to use absolute indices. The `path` of a move is left as is, because it
@@ -48,11 +52,17 @@ fn to_absolute(path: &Pointer, document: &Value, extra_slots: usize) -> PointerB
     let last = path.count().saturating_sub(1);
     let (mut current, mut tokens) = (Some(document), Vec::new());
     for (depth, token) in path.tokens().enumerate() {
-        let length = current.and_then(Value::as_array).map(|list| if depth == last { list.len() + extra_slots } else { list.len() });
-        let position = length.zip(offset_from_end(&token)).and_then(|(length, offset)| length.checked_sub(offset));
+        let length = current
+            .and_then(Value::as_array)
+            .map(|list| if depth == last { list.len() + extra_slots } else { list.len() });
+        let position = length
+            .zip(offset_from_end(&token))
+            .and_then(|(length, offset)| length.checked_sub(offset));
         let token = position.map_or_else(|| token.into_owned(), Token::from);
         current = current.and_then(|value| match value {
-            Value::Array(list) => token.encoded().parse().ok().and_then(|index: usize| list.get(index)),
+            Value::Array(list) => {
+                token.encoded().parse().ok().and_then(|index: usize| list.get(index))
+            }
             Value::Object(map) => map.get(token.decoded().as_ref()),
             _ => None,
         });

@@ -53,7 +53,9 @@ pub(super) fn arrange(
     let mut server_only = Vec::new();
     for element in elements {
         let identity = identity(&element, merge_key);
-        let position = |positions: &BTreeMap<&str, usize>| identity.as_deref().and_then(|identity| positions.get(identity).copied());
+        let position = |positions: &BTreeMap<&str, usize>| {
+            identity.as_deref().and_then(|identity| positions.get(identity).copied())
+        };
         let on_server = position(&server_positions);
         match position(&patch_positions) {
             Some(rank) => from_patch.push((rank, on_server, element)),

@@ -42,15 +42,18 @@ fn pod_like() -> impl Strategy<Value = Value> {
     leaf.prop_recursive(6, 64, 6, move |inner| {
         prop_oneof![
             prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-            prop::collection::vec((names.clone(), inner), 0..6)
-                .prop_map(|pairs| Value::Object(pairs.into_iter().map(|(k, v)| (k.to_owned(), v)).collect())),
+            prop::collection::vec((names.clone(), inner), 0..6).prop_map(|pairs| Value::Object(
+                pairs.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()
+            )),
         ]
     })
 }
 
 fn has_directive(value: &Value) -> bool {
     match value {
-        Value::Object(map) => map.iter().any(|(key, value)| key.starts_with('$') || has_directive(value)),
+        Value::Object(map) => {
+            map.iter().any(|(key, value)| key.starts_with('$') || has_directive(value))
+        }
         Value::Array(list) => list.iter().any(has_directive),
         _ => false,
     }
@@ -61,7 +64,10 @@ proptest! {
     fn an_empty_patch_is_identity(object in pod_like()) {
         let object = if object.is_object() { object } else { json!({"spec": object}) };
         for kind in [PatchType::StrategicMerge, PatchType::Merge] {
-            prop_assert_eq!(apply(POD, object.clone(), kind, Value::Object(Map::new())).unwrap(), object.clone());
+            prop_assert_eq!(
+                apply(POD, object.clone(), kind, Value::Object(Map::new())).unwrap(),
+                object.clone()
+            );
         }
         prop_assert_eq!(apply(POD, object.clone(), PatchType::Json, json!([])).unwrap(), object);
     }
@@ -99,7 +105,9 @@ proptest! {
         prop_assert_eq!(sorted(&arranged), sorted(&elements));
         // The elements of the patch follow its order.
         let positions = order::positions(&patch);
-        let ranks: Vec<usize> = arranged.iter().filter_map(|e| positions.get(order::identity(e, key)?.as_str()).copied()).collect();
+        let ranks: Vec<usize> = arranged.iter().filter_map(
+            |e| positions.get(order::identity(e, key)?.as_str()).copied()
+        ).collect();
         prop_assert!(ranks.is_sorted());
     }
 }

@@ -3,9 +3,11 @@
 //! The result contains no directives. Fields unknown to the schema are merged as plain JSON so that
 //! decoding can report them.
 //!
-//! Maps merge, null deletes, lists are replaced unless the schema says `merge`. Directives in a map: `$patch: replace|delete|merge`,
-//! `$retainKeys`, and per list field `$setElementOrder/F`, `$deleteFromPrimitiveList/F`; as a list element: `{"$patch": "replace"}` and
-//! `{"$patch": "delete", KEY: …}`. Recursion is bounded by the depth of the patch, which the JSON parser bounds.
+//! Maps merge, null deletes, lists are replaced unless the schema says `merge`. Directives in a
+//! map: `$patch: replace|delete|merge`, `$retainKeys`, and per list field `$setElementOrder/F`,
+//! `$deleteFromPrimitiveList/F`; as a list element: `{"$patch": "replace"}` and
+//! `{"$patch": "delete", KEY: …}`. Recursion is bounded by the depth of the patch, which the JSON
+//! parser bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,11 +34,20 @@ pub(super) enum MergeError {
     UnknownDirective(String, String),
     #[error("invalid patch format of {0}: a list is expected")]
     NotAList(String),
-    #[error("invalid patch format of retainKeys: {0:?} is in the patch, but not among the keys to retain")]
+    #[error(
+        "invalid patch format of retainKeys: {0:?} is in the patch, but not among the keys to \
+         retain"
+    )]
     NotRetained(String),
-    #[error("invalid patch format of {SET_ELEMENT_ORDER}{0}: the order of the elements in the patch doesn't match it")]
+    #[error(
+        "invalid patch format of {SET_ELEMENT_ORDER}{0}: the order of the elements in the patch \
+         doesn't match it"
+    )]
     OrderMismatch(String),
-    #[error("invalid patch format of {0}: more than {MAX_REPEATED_KEYS} elements have the same merge key")]
+    #[error(
+        "invalid patch format of {0}: more than {MAX_REPEATED_KEYS} elements have the same merge \
+         key"
+    )]
     RepeatedKey(String),
     #[error("expected a {expected} as the element of a merge list, but got {found}")]
     MixedElements { expected: &'static str, found: String },
@@ -48,9 +59,15 @@ impl MergeError {
     }
 }
 
-pub(super) fn apply(definition: &'static Definition, object: Value, patch: Value) -> Result<Value, MergeError> {
+pub(super) fn apply(
+    definition: &'static Definition,
+    object: Value,
+    patch: Value,
+) -> Result<Value, MergeError> {
     match (object, patch) {
-        (Value::Object(original), Value::Object(patch)) => merge_maps(Shape::Object(definition), original, patch).map(Value::Object),
+        (Value::Object(original), Value::Object(patch)) => {
+            merge_maps(Shape::Object(definition), original, patch).map(Value::Object)
+        }
         (other, _) => Ok(other),
     }
 }
@@ -74,7 +91,8 @@ impl Shape {
     }
 
     fn member(self, name: &str) -> (Option<&'static Type>, &'static PatchStrategy) {
-        static NONE: PatchStrategy = PatchStrategy { merge: false, replace: false, retain_keys: false, merge_key: None };
+        static NONE: PatchStrategy =
+            PatchStrategy { merge: false, replace: false, retain_keys: false, merge_key: None };
         match self {
             Shape::Object(definition) => match definition.field(name) {
                 Some(field) => (Some(&field.field_type), &field.patch),
@@ -87,7 +105,9 @@ impl Shape {
 }
 
 fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, MergeError> {
-    if original.is_empty() && patch.iter().all(|(key, value)| !key.starts_with('$') && !value.is_null()) {
+    if original.is_empty()
+        && patch.iter().all(|(key, value)| !key.starts_with('$') && !value.is_null())
+    {
         return build_new_map(shape, patch);
     }
     match patch.remove(PATCH) {
@@ -104,11 +124,18 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Me
     let mut members = Vec::with_capacity(patch.len());
     for (key, value) in &patch {
         if let Some(field) = key.strip_prefix(SET_ELEMENT_ORDER) {
-            let Value::Array(elements) = value else { return Err(MergeError::NotAList(key.to_string())) };
+            let Value::Array(elements) = value else {
+                return Err(MergeError::NotAList(key.to_string()));
+            };
             let (_, strategy) = shape.member(field);
-            orders.insert(field.to_owned(), order::identities(elements, strategy.merge_key.as_deref()));
+            orders.insert(
+                field.to_owned(),
+                order::identities(elements, strategy.merge_key.as_deref()),
+            );
         } else if let Some(field) = key.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
-            let Value::Array(elements) = value else { return Err(MergeError::NotAList(key.to_string())) };
+            let Value::Array(elements) = value else {
+                return Err(MergeError::NotAList(key.to_string()));
+            };
             if let Some(Value::Array(list)) = original.get_mut(field) {
                 let unwanted: BTreeSet<String> = elements.iter().map(Value::to_string).collect();
                 list.retain(|item| !unwanted.contains(&item.to_string()));
@@ -124,7 +151,14 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Me
         let (member_type, strategy) = shape.member(key);
         let member = original.get_or_insert_with(key.clone(), Value::default);
         let element_order = orders.get(key.as_str()).map(Vec::as_slice);
-        *member = merge_member(key, member_type, strategy, Some(member.take()), value.clone(), element_order)?;
+        *member = merge_member(
+            key,
+            member_type,
+            strategy,
+            Some(member.take()),
+            value.clone(),
+            element_order,
+        )?;
     }
     // Apply `$setElementOrder`, including to lists that the patch does not otherwise change.
     for (field, elements) in &orders {
@@ -198,7 +232,15 @@ fn merge_member(
                 _ => Vec::new(),
             };
             if strategy.merge {
-                merge_lists(field, element_type, strategy.merge_key.as_deref(), original, patch, element_order).map(Value::Array)
+                merge_lists(
+                    field,
+                    element_type,
+                    strategy.merge_key.as_deref(),
+                    original,
+                    patch,
+                    element_order,
+                )
+                .map(Value::Array)
             } else {
                 build_replacement_list(element_type, patch).map(Value::Array)
             }
@@ -208,7 +250,10 @@ fn merge_member(
 }
 
 /// Builds a replacement list, removing directives and nulls from its maps.
-fn build_replacement_list(element_type: Option<&'static Type>, patch: Vec<Value>) -> Result<Vec<Value>, MergeError> {
+fn build_replacement_list(
+    element_type: Option<&'static Type>,
+    patch: Vec<Value>,
+) -> Result<Vec<Value>, MergeError> {
     let mut result = Vec::with_capacity(patch.len());
     for element in patch {
         result.push(match element {
@@ -251,15 +296,24 @@ fn merge_lists(
     let plan = ListPlan::parse(patch, merge_key)?;
     if plan.replace_list || original.is_empty() {
         // Keep duplicate keys in a new list: one port may be listed for both TCP and UDP.
-        let (patch_order, elements): (Vec<Option<Text>>, Vec<Map>) = plan.elements.into_iter().map(|(key, map)| (Some(key), map)).unzip();
+        let (patch_order, elements): (Vec<Option<Text>>, Vec<Map>) =
+            plan.elements.into_iter().map(|(key, map)| (Some(key), map)).unzip();
         check_order(field, &patch_order, element_order)?;
-        return build_replacement_list(element_type, elements.into_iter().map(Value::Object).collect());
+        return build_replacement_list(
+            element_type,
+            elements.into_iter().map(Value::Object).collect(),
+        );
     }
     let mut merged = original;
-    merged.retain(|item| order::identity(item, Some(merge_key)).is_none_or(|identity| !plan.removed.contains(&identity)));
+    merged.retain(|item| {
+        order::identity(item, Some(merge_key))
+            .is_none_or(|identity| !plan.removed.contains(&identity))
+    });
     let identities = order::identities(&merged, Some(merge_key));
-    let mut index_by_key: BTreeMap<Text, usize> =
-        order::positions(&identities).into_iter().map(|(identity, index)| (identity.into(), index)).collect();
+    let mut index_by_key: BTreeMap<Text, usize> = order::positions(&identities)
+        .into_iter()
+        .map(|(identity, index)| (identity.into(), index))
+        .collect();
     let mut patch_order = Vec::with_capacity(plan.elements.len());
     let mut merges: BTreeMap<usize, usize> = BTreeMap::new();
     for (key, element) in plan.elements {
@@ -303,7 +357,10 @@ impl ListPlan {
         let mut plan = ListPlan::default();
         for element in patch {
             let Value::Object(mut map) = element else {
-                return Err(MergeError::MixedElements { expected: "map", found: element.to_string() });
+                return Err(MergeError::MixedElements {
+                    expected: "map",
+                    found: element.to_string(),
+                });
             };
             match map.remove(PATCH) {
                 None => plan.elements.push((key_of(&map, merge_key)?, map)),
@@ -329,12 +386,19 @@ impl ListPlan {
 fn key_of(map: &Map, merge_key: &str) -> Result<Text, MergeError> {
     match map.get(merge_key) {
         Some(key) if !key.is_null() => Ok(order::key_text(key)),
-        _ => Err(MergeError::NoMergeKey(Value::Object(map.clone()).to_string(), merge_key.to_owned())),
+        _ => Err(MergeError::NoMergeKey(
+            Value::Object(map.clone()).to_string(),
+            merge_key.to_owned(),
+        )),
     }
 }
 
 /// The elements of the patch must be part of `$setElementOrder`, in the same relative order.
-fn check_order(field: &str, patch: &[Option<Text>], element_order: Option<&[Option<Text>]>) -> Result<(), MergeError> {
+fn check_order(
+    field: &str,
+    patch: &[Option<Text>],
+    element_order: Option<&[Option<Text>]>,
+) -> Result<(), MergeError> {
     let Some(element_order) = element_order else { return Ok(()) };
     let mut rest = element_order.iter();
     for element in patch {

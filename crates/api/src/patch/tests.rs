@@ -36,7 +36,8 @@ fn pod(spec: Value) -> Value {
 
 #[test]
 fn new_list_keeps_duplicate_keys() {
-    let ports = json!([{"port": 53, "protocol": "TCP"}, {"port": 80}, {"port": 53, "protocol": "UDP"}]);
+    let ports =
+        json!([{"port": 53, "protocol": "TCP"}, {"port": 80}, {"port": 53, "protocol": "UDP"}]);
     let mut replacing = ports.clone();
     replacing.as_array_mut().unwrap().push(json!({"$patch": "replace"}));
     let with = |ports: &Value| json!({"spec": {"ports": ports}});
@@ -100,10 +101,22 @@ fn strategic_merge_of_maps() {
                 "directives in a new map are not stored",
                 JOB,
                 json!({}),
-                json!({"metadata": {"labels": {"$patch": "replace", "b": "2"}, "$setElementOrder/finalizers": ["a"], "finalizers": ["a"]}}),
+                json!({
+                    "metadata": {
+                        "labels": {"$patch": "replace", "b": "2"},
+                        "$setElementOrder/finalizers": ["a"],
+                        "finalizers": ["a"],
+                    },
+                }),
                 Ok(json!({"metadata": {"labels": {"b": "2"}, "finalizers": ["a"]}})),
             ),
-            ("unknown directive", JOB, json!({}), json!({"metadata": {"$patch": "explode"}}), Err("unknown patch type: \"explode\"")),
+            (
+                "unknown directive",
+                JOB,
+                json!({}),
+                json!({"metadata": {"$patch": "explode"}}),
+                Err("unknown patch type: \"explode\""),
+            ),
             (
                 "unknown fields pass",
                 JOB,
@@ -118,12 +131,24 @@ fn strategic_merge_of_maps() {
                 json!([]),
                 Err("cannot unmarshal array into Go value of type map[string]interface {}"),
             ),
-            ("a map over a scalar", JOB, json!({"spec": 1}), json!({"spec": {"suspend": true}}), Ok(json!({"spec": {"suspend": true}}))),
+            (
+                "a map over a scalar",
+                JOB,
+                json!({"spec": 1}),
+                json!({"spec": {"suspend": true}}),
+                Ok(json!({"spec": {"suspend": true}})),
+            ),
             (
                 "retainKeys",
                 POD,
                 pod(json!({"volumes": [{"name": "v", "emptyDir": {}}]})),
-                pod(json!({"volumes": [{"$retainKeys": ["name", "configMap"], "name": "v", "configMap": {"name": "c"}}]})),
+                pod(json!({
+                    "volumes": [{
+                        "$retainKeys": ["name", "configMap"],
+                        "name": "v",
+                        "configMap": {"name": "c"},
+                    }],
+                })),
                 Ok(pod(json!({"volumes": [{"name": "v", "configMap": {"name": "c"}}]}))),
             ),
             (
@@ -133,14 +158,21 @@ fn strategic_merge_of_maps() {
                 pod(json!({"volumes": [{"$retainKeys": ["name"], "name": "v", "emptyDir": {}}]})),
                 Err("emptyDir"),
             ),
-            ("retainKeys malformed", POD, pod(json!({})), pod(json!({"$retainKeys": "name"})), Err("$retainKeys")),
+            (
+                "retainKeys malformed",
+                POD,
+                pod(json!({})),
+                pod(json!({"$retainKeys": "name"})),
+                Err("$retainKeys"),
+            ),
         ],
     );
 }
 
 #[test]
 fn strategic_merge_of_lists() {
-    let two = || pod(json!({"containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "1"}]}));
+    let two =
+        || pod(json!({"containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "1"}]}));
     check(
         PatchType::StrategicMerge,
         vec![
@@ -149,50 +181,89 @@ fn strategic_merge_of_lists() {
                 POD,
                 two(),
                 pod(json!({"containers": [{"name": "b", "image": "2"}]})),
-                Ok(pod(json!({"containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "2"}]}))),
+                Ok(pod(json!({
+                    "containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "2"}],
+                }))),
             ),
             (
                 "a new element without order goes first",
                 POD,
                 two(),
                 pod(json!({"containers": [{"name": "c", "image": "3"}]})),
-                Ok(pod(json!({"containers": [{"name": "c", "image": "3"}, {"name": "a", "image": "1"}, {"name": "b", "image": "1"}]}))),
+                Ok(pod(json!({
+                    "containers": [
+                        {"name": "c", "image": "3"},
+                        {"name": "a", "image": "1"},
+                        {"name": "b", "image": "1"}
+                    ],
+                }))),
             ),
             (
                 "a new element with order",
                 POD,
                 two(),
-                pod(
-                    json!({"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}, {"name": "c"}], "containers": [{"name": "c", "image": "3"}]}),
-                ),
-                Ok(pod(json!({"containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "1"}, {"name": "c", "image": "3"}]}))),
+                pod(json!({
+                    "$setElementOrder/containers": [
+                        {"name": "a"},
+                        {"name": "b"},
+                        {"name": "c"}
+                    ],
+                    "containers": [{"name": "c", "image": "3"}],
+                })),
+                Ok(pod(json!({
+                    "containers": [
+                        {"name": "a", "image": "1"},
+                        {"name": "b", "image": "1"},
+                        {"name": "c", "image": "3"}
+                    ],
+                }))),
             ),
             (
                 "order alone",
                 POD,
                 two(),
                 pod(json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "a"}]})),
-                Ok(pod(json!({"containers": [{"name": "b", "image": "1"}, {"name": "a", "image": "1"}]}))),
+                Ok(pod(json!({
+                    "containers": [{"name": "b", "image": "1"}, {"name": "a", "image": "1"}],
+                }))),
             ),
             (
                 "server-only elements keep their place",
                 POD,
-                pod(json!({"containers": [{"name": "s"}, {"name": "a"}, {"name": "t"}, {"name": "b"}]})),
-                pod(json!({"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "b", "image": "2"}]})),
-                Ok(pod(json!({"containers": [{"name": "s"}, {"name": "a"}, {"name": "t"}, {"name": "b", "image": "2"}]}))),
+                pod(json!({
+                    "containers": [{"name": "s"}, {"name": "a"}, {"name": "t"}, {"name": "b"}],
+                })),
+                pod(json!({
+                    "$setElementOrder/containers": [{"name": "a"}, {"name": "b"}],
+                    "containers": [{"name": "b", "image": "2"}],
+                })),
+                Ok(pod(json!({
+                    "containers": [
+                        {"name": "s"},
+                        {"name": "a"},
+                        {"name": "t"},
+                        {"name": "b", "image": "2"}
+                    ],
+                }))),
             ),
             (
                 "an element missing from $setElementOrder",
                 POD,
                 two(),
-                pod(json!({"$setElementOrder/containers": [{"name": "a"}], "containers": [{"name": "b"}]})),
+                pod(json!({
+                    "$setElementOrder/containers": [{"name": "a"}],
+                    "containers": [{"name": "b"}],
+                })),
                 Err("$setElementOrder/containers"),
             ),
             (
                 "elements contradict $setElementOrder",
                 POD,
                 two(),
-                pod(json!({"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "b"}, {"name": "a"}]})),
+                pod(json!({
+                    "$setElementOrder/containers": [{"name": "a"}, {"name": "b"}],
+                    "containers": [{"name": "b"}, {"name": "a"}],
+                })),
                 Err("$setElementOrder/containers"),
             ),
             (
@@ -202,7 +273,13 @@ fn strategic_merge_of_lists() {
                 pod(json!({"containers": [{"$patch": "delete", "name": "a"}]})),
                 Ok(pod(json!({"containers": [{"name": "b", "image": "1"}]}))),
             ),
-            ("$patch delete of a missing element", POD, two(), pod(json!({"containers": [{"$patch": "delete", "name": "z"}]})), Ok(two())),
+            (
+                "$patch delete of a missing element",
+                POD,
+                two(),
+                pod(json!({"containers": [{"$patch": "delete", "name": "z"}]})),
+                Ok(two()),
+            ),
             (
                 "$patch delete without key",
                 POD,
@@ -229,14 +306,21 @@ fn strategic_merge_of_lists() {
                 POD,
                 two(),
                 pod(json!({"containers": [{"$patch": "merge", "name": "a", "tty": true}]})),
-                Ok(pod(json!({"containers": [{"name": "a", "image": "1", "tty": true}, {"name": "b", "image": "1"}]}))),
+                Ok(pod(json!({
+                    "containers": [
+                        {"name": "a", "image": "1", "tty": true},
+                        {"name": "b", "image": "1"}
+                    ],
+                }))),
             ),
             (
                 "$patch replace of an element",
                 POD,
                 two(),
                 pod(json!({"containers": [{"$patch": "replace", "name": "a", "tty": true}]})),
-                Ok(pod(json!({"containers": [{"name": "a", "tty": true}, {"name": "b", "image": "1"}]}))),
+                Ok(pod(json!({
+                    "containers": [{"name": "a", "tty": true}, {"name": "b", "image": "1"}],
+                }))),
             ),
             (
                 "unknown directive in an element",
@@ -249,10 +333,16 @@ fn strategic_merge_of_lists() {
                 "one key twice",
                 POD,
                 two(),
-                pod(json!({"containers": [{"name": "c", "tty": true}, {"name": "c", "image": "3"}]})),
-                Ok(pod(
-                    json!({"containers": [{"name": "c", "tty": true, "image": "3"}, {"name": "a", "image": "1"}, {"name": "b", "image": "1"}]}),
-                )),
+                pod(json!({
+                    "containers": [{"name": "c", "tty": true}, {"name": "c", "image": "3"}],
+                })),
+                Ok(pod(json!({
+                    "containers": [
+                        {"name": "c", "tty": true, "image": "3"},
+                        {"name": "a", "image": "1"},
+                        {"name": "b", "image": "1"}
+                    ],
+                }))),
             ),
             (
                 "missing merge key",
@@ -261,7 +351,13 @@ fn strategic_merge_of_lists() {
                 pod(json!({"containers": [{"image": "2"}]})),
                 Err("map: {\"image\":\"2\"} does not contain declared merge key: name"),
             ),
-            ("a scalar among maps", POD, two(), pod(json!({"containers": ["a"]})), Err("expected a map")),
+            (
+                "a scalar among maps",
+                POD,
+                two(),
+                pod(json!({"containers": ["a"]})),
+                Err("expected a map"),
+            ),
             (
                 "numbers as keys",
                 SERVICE,
@@ -283,13 +379,24 @@ fn strategic_merge_of_lists() {
                 pod(json!({"tolerations": [{"key": "l", "value": null}, {"$patch": "replace"}]})),
                 Ok(pod(json!({"tolerations": [{"key": "l"}]}))),
             ),
-            ("null deletes the list", POD, two(), pod(json!({"containers": null})), Ok(pod(json!({})))),
+            (
+                "null deletes the list",
+                POD,
+                two(),
+                pod(json!({"containers": null})),
+                Ok(pod(json!({}))),
+            ),
             (
                 "deep merge",
                 POD,
                 pod(json!({"containers": [{"name": "a", "env": [{"name": "X", "value": "1"}]}]})),
                 pod(json!({"containers": [{"name": "a", "env": [{"name": "Y", "value": "2"}]}]})),
-                Ok(pod(json!({"containers": [{"name": "a", "env": [{"name": "Y", "value": "2"}, {"name": "X", "value": "1"}]}]}))),
+                Ok(pod(json!({
+                    "containers": [{
+                        "name": "a",
+                        "env": [{"name": "Y", "value": "2"}, {"name": "X", "value": "1"}],
+                    }],
+                }))),
             ),
         ],
     );
@@ -301,7 +408,13 @@ fn strategic_merge_of_scalar_lists() {
     check(
         PatchType::StrategicMerge,
         vec![
-            ("a set grows", POD, meta(json!(["a", "b"])), meta(json!(["c", "a"])), Ok(meta(json!(["c", "a", "b"])))),
+            (
+                "a set grows",
+                POD,
+                meta(json!(["a", "b"])),
+                meta(json!(["c", "a"])),
+                Ok(meta(json!(["c", "a", "b"]))),
+            ),
             (
                 "deleteFromPrimitiveList",
                 POD,
@@ -313,7 +426,13 @@ fn strategic_merge_of_scalar_lists() {
                 "delete, add and order",
                 POD,
                 meta(json!(["a", "b"])),
-                json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"], "$setElementOrder/finalizers": ["b", "c"], "finalizers": ["c"]}}),
+                json!({
+                    "metadata": {
+                        "$deleteFromPrimitiveList/finalizers": ["a"],
+                        "$setElementOrder/finalizers": ["b", "c"],
+                        "finalizers": ["c"],
+                    },
+                }),
                 Ok(meta(json!(["b", "c"]))),
             ),
             (
@@ -330,14 +449,29 @@ fn strategic_merge_of_scalar_lists() {
                 json!({"metadata": {"$setElementOrder/finalizers": {}}}),
                 Err("$setElementOrder/finalizers"),
             ),
-            ("a map among scalars", POD, meta(json!(["a"])), meta(json!([{"x": 1}])), Err("expected a scalar")),
+            (
+                "a map among scalars",
+                POD,
+                meta(json!(["a"])),
+                meta(json!([{"x": 1}])),
+                Err("expected a scalar"),
+            ),
             // This is how owner references are removed from dependents (spec/api.md 6.6).
             (
                 "owner reference removed by uid",
                 POD,
-                json!({"metadata": {"uid": "P", "ownerReferences": [{"uid": "U", "name": "j"}, {"uid": "V", "name": "k"}]}}),
-                json!({"metadata": {"ownerReferences": [{"$patch": "delete", "uid": "U"}], "uid": "P"}}),
-                Ok(json!({"metadata": {"uid": "P", "ownerReferences": [{"uid": "V", "name": "k"}]}})),
+                json!({
+                    "metadata": {
+                        "uid": "P",
+                        "ownerReferences": [{"uid": "U", "name": "j"}, {"uid": "V", "name": "k"}],
+                    },
+                }),
+                json!({
+                    "metadata": {"ownerReferences": [{"$patch": "delete", "uid": "U"}], "uid": "P"},
+                }),
+                Ok(json!({
+                    "metadata": {"uid": "P", "ownerReferences": [{"uid": "V", "name": "k"}]},
+                })),
             ),
         ],
     );
@@ -362,7 +496,13 @@ fn merge_patch() {
                 pod(json!({"containers": [{"name": "b"}]})),
                 Ok(pod(json!({"containers": [{"name": "b"}]}))),
             ),
-            ("not a map", JOB, json!({}), json!("x"), Err("cannot unmarshal string into Go value of type map[string]interface {}")),
+            (
+                "not a map",
+                JOB,
+                json!({}),
+                json!("x"),
+                Err("cannot unmarshal string into Go value of type map[string]interface {}"),
+            ),
         ],
     );
 }
@@ -374,15 +514,27 @@ fn json_patch_operations() {
         JOB,
         object.clone(),
         PatchType::Json,
-        json!([{"op": "test", "path": "/spec/parallelism", "value": 1}, {"op": "replace", "path": "/spec/parallelism", "value": 3}]),
+        json!([
+            {"op": "test", "path": "/spec/parallelism", "value": 1},
+            {"op": "replace", "path": "/spec/parallelism", "value": 3}
+        ]),
     )
     .unwrap();
     assert_eq!(result, json!({"spec": {"parallelism": 3}}));
     // kubectl's users test for null before they add the first annotation.
-    let first = json!([{"op": "test", "path": "/spec/suspend", "value": null}, {"op": "add", "path": "/spec/suspend", "value": true}]);
-    assert_eq!(apply(JOB, object.clone(), PatchType::Json, first).unwrap(), json!({"spec": {"parallelism": 1, "suspend": true}}));
+    let first = json!([
+        {"op": "test", "path": "/spec/suspend", "value": null},
+        {"op": "add", "path": "/spec/suspend", "value": true}
+    ]);
+    assert_eq!(
+        apply(JOB, object.clone(), PatchType::Json, first).unwrap(),
+        json!({"spec": {"parallelism": 1, "suspend": true}})
+    );
     let new = json!([{"op": "replace", "path": "/spec/activeDeadlineSeconds", "value": 60}]);
-    assert_eq!(apply(JOB, object.clone(), PatchType::Json, new).unwrap(), json!({"spec": {"parallelism": 1, "activeDeadlineSeconds": 60}}));
+    assert_eq!(
+        apply(JOB, object.clone(), PatchType::Json, new).unwrap(),
+        json!({"spec": {"parallelism": 1, "activeDeadlineSeconds": 60}})
+    );
     for failing in [
         json!([{"op": "replace", "path": "/status/active", "value": 2}]),
         json!([{"op": "test", "path": "/spec/parallelism", "value": 2}]),
@@ -395,7 +547,10 @@ fn json_patch_operations() {
     ] {
         let status = apply(JOB, object.clone(), PatchType::Json, failing).unwrap_err();
         assert_eq!((status.code, status.reason.as_str()), (422, "Invalid"));
-        assert_eq!(status.message, "the server rejected our request due to an error in our request");
+        assert_eq!(
+            status.message,
+            "the server rejected our request due to an error in our request"
+        );
         assert_eq!(status.details.unwrap().causes[0].reason, "UnexpectedServerResponse");
     }
     for (malformed, message) in [
@@ -430,8 +585,14 @@ fn json_patch_supports_negative_indices() {
     }
     // Negative indices also work mid-path, but a map key "-1" is literal.
     let object = json!({"spec": {"-1": "key", "volumes": [{"name": "a"}, {"name": "b"}]}});
-    let patch = json!([{"op": "replace", "path": "/spec/volumes/-1/name", "value": "c"}, {"op": "remove", "path": "/spec/-1"}]);
-    assert_eq!(apply(JOB, object.clone(), PatchType::Json, patch).unwrap(), json!({"spec": {"volumes": [{"name": "a"}, {"name": "c"}]}}));
+    let patch = json!([
+        {"op": "replace", "path": "/spec/volumes/-1/name", "value": "c"},
+        {"op": "remove", "path": "/spec/-1"}
+    ]);
+    assert_eq!(
+        apply(JOB, object.clone(), PatchType::Json, patch).unwrap(),
+        json!({"spec": {"volumes": [{"name": "a"}, {"name": "c"}]}})
+    );
 }
 
 #[test]
@@ -439,12 +600,23 @@ fn json_patch_is_bounded() {
     let operation = json!({"op": "test", "path": "/a", "value": 1});
     let many = |count: usize| Value::Array(vec![operation.clone(); count]);
     assert!(apply(JOB, json!({"a": 1}), PatchType::Json, many(MAX_OPERATIONS)).is_ok());
-    assert_eq!(apply(JOB, json!({"a": 1}), PatchType::Json, many(MAX_OPERATIONS + 1)).unwrap_err().code, 413);
+    assert_eq!(
+        apply(JOB, json!({"a": 1}), PatchType::Json, many(MAX_OPERATIONS + 1)).unwrap_err().code,
+        413
+    );
     // Each copy doubles the object: 40 of them would need a terabyte.
-    let doubling: Vec<Value> = (0..40).map(|i| json!({"op": "copy", "from": "", "path": format!("/c{i}")})).collect();
-    assert_eq!(apply(JOB, json!({"a": "x".repeat(100)}), PatchType::Json, Value::Array(doubling)).unwrap_err().code, 413);
+    let doubling: Vec<Value> =
+        (0..40).map(|i| json!({"op": "copy", "from": "", "path": format!("/c{i}")})).collect();
+    assert_eq!(
+        apply(JOB, json!({"a": "x".repeat(100)}), PatchType::Json, Value::Array(doubling))
+            .unwrap_err()
+            .code,
+        413
+    );
     // Each removal shifts all remaining elements.
-    let removals = |count: usize| Value::Array((0..count).map(|_| json!({"op": "remove", "path": "/l/0"})).collect());
+    let removals = |count: usize| {
+        Value::Array((0..count).map(|_| json!({"op": "remove", "path": "/l/0"})).collect())
+    };
     let list = |count: usize| json!({"l": vec![0; count]});
     assert!(apply(JOB, list(1000), PatchType::Json, removals(1000)).is_ok());
     assert_eq!(apply(JOB, list(10_000), PatchType::Json, removals(10_000)).unwrap_err().code, 413);
@@ -452,5 +624,10 @@ fn json_patch_is_bounded() {
 
 #[test]
 fn types_without_schema_have_no_strategic_merge() {
-    assert_eq!(apply("example.com.v1.Thing", json!({}), PatchType::StrategicMerge, json!({})).unwrap_err().code, 415);
+    assert_eq!(
+        apply("example.com.v1.Thing", json!({}), PatchType::StrategicMerge, json!({}))
+            .unwrap_err()
+            .code,
+        415
+    );
 }

@@ -62,7 +62,9 @@ pub fn error_message(text: &str) -> String {
         let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
         match &after[..end] {
             "" => return format!("time: missing unit in duration {text:?}"),
-            unit if UNITS.iter().all(|(name, _)| *name != unit) => return format!("time: unknown unit {unit:?} in duration {text:?}"),
+            unit if UNITS.iter().all(|(name, _)| *name != unit) => {
+                return format!("time: unknown unit {unit:?} in duration {text:?}");
+            }
             _ => rest = &after[end..],
         }
     }
@@ -98,7 +100,13 @@ pub fn format_human(seconds: i64) -> String {
 }
 
 /// Formats two units, omitting the smaller if it is zero.
-fn format_two_units(seconds: i64, big: i64, big_name: &str, small: i64, small_name: &str) -> String {
+fn format_two_units(
+    seconds: i64,
+    big: i64,
+    big_name: &str,
+    small: i64,
+    small_name: &str,
+) -> String {
     match seconds % big / small {
         0 => format!("{}{big_name}", seconds / big),
         rest => format!("{}{big_name}{rest}{small_name}", seconds / big),
@@ -130,9 +138,28 @@ mod tests {
             ("-1m0.5s", -60_500_000_000),
             ("2562047788015h", 2_562_047_788_015 * 3600 * NANOSECONDS),
         ] {
-            assert_eq!(parse(text).map(|duration| duration.as_nanos()), Some(nanoseconds), "{text}");
+            assert_eq!(
+                parse(text).map(|duration| duration.as_nanos()),
+                Some(nanoseconds),
+                "{text}"
+            );
         }
-        for text in ["", "-", "5", ".s", "5d", "5S", "5 s", " 5s", "1.2.3s", "1s2", "1h-5m", "--5s", "9223372036854775807h", "\u{663}s"] {
+        for text in [
+            "",
+            "-",
+            "5",
+            ".s",
+            "5d",
+            "5S",
+            "5 s",
+            " 5s",
+            "1.2.3s",
+            "1s2",
+            "1h-5m",
+            "--5s",
+            "9223372036854775807h",
+            "\u{663}s",
+        ] {
             assert_eq!(parse(text), None, "{text}");
         }
     }

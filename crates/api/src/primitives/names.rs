@@ -15,19 +15,25 @@ pub const MAX_SUBDOMAIN_BYTES: usize = 253;
 /// characters selected by `random`.
 pub fn generate(base: &str, random: [u8; 5]) -> String {
     let mut name = crate::text::truncate(base, GENERATED_BASE_BYTES).to_owned();
-    name.extend(random.iter().map(|i| SUFFIX_ALPHABET[*i as usize % SUFFIX_ALPHABET.len()] as char));
+    name.extend(
+        random.iter().map(|i| SUFFIX_ALPHABET[*i as usize % SUFFIX_ALPHABET.len()] as char),
+    );
     name
 }
 
-const LABEL_RULE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an \
-     alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
-const SUBDOMAIN_RULE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end \
-     with an alphanumeric character (e.g. 'example.com', regex used for validation is \
+const LABEL_RULE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric \
+     characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  \
+     or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
+const SUBDOMAIN_RULE: &str = "a lowercase RFC 1123 subdomain must consist of lower case \
+     alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character \
+     (e.g. 'example.com', regex used for validation is \
      '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const QUALIFIED_RULE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric \
-     character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-const LABEL_VALUE_RULE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end \
-     with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is \
+const QUALIFIED_RULE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must \
+     start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', \
+     regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
+const LABEL_VALUE_RULE: &str = "a valid label must be an empty string or consist of alphanumeric \
+     characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
+     'MyValue',  or 'my_value',  or '12345', regex used for validation is \
      '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 
 fn too_long(limit: usize) -> String {
@@ -37,14 +43,18 @@ fn too_long(limit: usize) -> String {
 fn is_label(text: &str) -> bool {
     let bytes = text.as_bytes();
     let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    matches!((bytes.first(), bytes.last()), (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last))
-        && bytes.iter().all(|b| is_alphanumeric(*b) || *b == b'-')
+    matches!(
+        (bytes.first(), bytes.last()),
+        (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last)
+    ) && bytes.iter().all(|b| is_alphanumeric(*b) || *b == b'-')
 }
 
 fn is_qualified_part(text: &str) -> bool {
     let bytes = text.as_bytes();
-    matches!((bytes.first(), bytes.last()), (Some(first), Some(last)) if first.is_ascii_alphanumeric() && last.is_ascii_alphanumeric())
-        && bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
+    matches!(
+        (bytes.first(), bytes.last()),
+        (Some(first), Some(last)) if first.is_ascii_alphanumeric() && last.is_ascii_alphanumeric()
+    ) && bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 
 /// Validates a DNS-1123 label (at most 63 bytes).
@@ -54,7 +64,11 @@ pub fn dns_label(text: &str) -> Vec<String> {
         errors.push(too_long(MAX_LABEL_BYTES));
     }
     if !is_label(text) {
-        errors.push(if text.split('.').all(is_label) { "must not contain dots".into() } else { LABEL_RULE.into() });
+        errors.push(if text.split('.').all(is_label) {
+            "must not contain dots".into()
+        } else {
+            LABEL_RULE.into()
+        });
     }
     errors
 }
@@ -82,13 +96,16 @@ pub fn qualified_name(text: &str) -> Vec<String> {
             if prefix.is_empty() {
                 errors.push("prefix part must be non-empty".into());
             } else {
-                errors.extend(dns_subdomain(prefix).into_iter().map(|error| format!("prefix part {error}")));
+                errors.extend(
+                    dns_subdomain(prefix).into_iter().map(|error| format!("prefix part {error}")),
+                );
             }
             *name
         }
         _ => {
             return vec![format!(
-                "a qualified name {QUALIFIED_RULE} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
+                "a qualified name {QUALIFIED_RULE} with an optional DNS subdomain prefix and '/' \
+                 (e.g. 'example.com/MyName')"
             )];
         }
     };
@@ -119,7 +136,11 @@ pub fn label_value(text: &str) -> Vec<String> {
 pub fn path_segment(text: &str) -> Vec<String> {
     match text {
         "." | ".." => vec![format!("may not be '{text}'")],
-        _ => ["/", "%"].iter().filter(|part| text.contains(**part)).map(|part| format!("may not contain '{part}'")).collect(),
+        _ => ["/", "%"]
+            .iter()
+            .filter(|part| text.contains(**part))
+            .map(|part| format!("may not contain '{part}'"))
+            .collect(),
     }
 }
 
@@ -128,7 +149,11 @@ pub fn environment_name(text: &str) -> Vec<String> {
     if !text.is_empty() && text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=') {
         return vec![];
     }
-    vec!["a valid environment variable name must consist only of printable ASCII characters other than '='".into()]
+    vec![
+        "a valid environment variable name must consist only of printable ASCII characters other \
+         than '='"
+            .into(),
+    ]
 }
 
 /// Validates a ConfigMap or Secret key, which must be usable as a file name.
@@ -137,10 +162,13 @@ pub fn config_key(text: &str) -> Vec<String> {
     if text.len() > MAX_SUBDOMAIN_BYTES {
         errors.push(too_long(MAX_SUBDOMAIN_BYTES));
     }
-    if text.is_empty() || !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.')) {
+    if text.is_empty()
+        || !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
+    {
         errors.push(
-            "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', \
-             regex used for validation is '[-._a-zA-Z0-9]+')"
+            "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. \
+             'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is \
+             '[-._a-zA-Z0-9]+')"
                 .into(),
         );
     }
@@ -155,8 +183,9 @@ pub fn config_key(text: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn validates_names() {
@@ -164,17 +193,38 @@ mod tests {
         let long_domain = format!("{}.{}", "a".repeat(63), "b".repeat(190));
         type Rule = fn(&str) -> Vec<String>;
         let rows: &[(Rule, &str, &[&str], &[&str])] = &[
-            (dns_label, "label", &["a", "a-b", "0", "9x"], &["", "-a", "a-", "A", "a.b", "a_b", "ä", &long_label]),
-            (dns_subdomain, "subdomain", &["a", "a.b", "a-b.c0"], &["", ".", "a..b", "a.", ".a", "A.b", "a/b", &long_domain]),
+            (
+                dns_label,
+                "label",
+                &["a", "a-b", "0", "9x"],
+                &["", "-a", "a-", "A", "a.b", "a_b", "ä", &long_label],
+            ),
+            (
+                dns_subdomain,
+                "subdomain",
+                &["a", "a.b", "a-b.c0"],
+                &["", ".", "a..b", "a.", ".a", "A.b", "a/b", &long_domain],
+            ),
             (
                 qualified_name,
                 "qualified",
-                &["a", "A_b.c", "example.com/My.Name", "job-name", "batch.kubernetes.io/job-tracking"],
+                &[
+                    "a",
+                    "A_b.c",
+                    "example.com/My.Name",
+                    "job-name",
+                    "batch.kubernetes.io/job-tracking",
+                ],
                 &["", "/", "a/", "/a", "a/b/c", "-a", "E/x", &long_label],
             ),
             (label_value, "value", &["", "a", "A.b_c-1"], &["-", "a b", "a/b", &long_label]),
             (environment_name, "env", &["A", "a.b", "1x", "A B", "a-b"], &["", "A=B", "ä", "a\tb"]),
-            (config_key, "key", &["a", "ca.crt", ".dockerconfigjson", "A_b"], &["", "a/b", ".", "..", "..a", "a b"]),
+            (
+                config_key,
+                "key",
+                &["a", "ca.crt", ".dockerconfigjson", "A_b"],
+                &["", "a/b", ".", "..", "..a", "a b"],
+            ),
         ];
         for (rule, label, good, bad) in rows {
             for text in *good {
@@ -188,7 +238,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_generated_name_fits_a_label(base in "[a-z]([-a-z0-9]{0,80}[a-z0-9])?", random in proptest::array::uniform5(any::<u8>())) {
+        fn a_generated_name_fits_a_label(
+            base in "[a-z]([-a-z0-9]{0,80}[a-z0-9])?",
+            random in proptest::array::uniform5(any::<u8>())
+        ) {
             let name = generate(&base, random);
             prop_assert!(name.len() <= MAX_LABEL_BYTES);
             prop_assert!(dns_label(&name).is_empty());
@@ -196,7 +249,9 @@ mod tests {
         #[test]
         fn never_panics(base in ".*", random in proptest::array::uniform5(any::<u8>())) {
             generate(&base, random);
-            for rule in [dns_label, dns_subdomain, qualified_name, label_value, environment_name, config_key] { rule(&base); }
+            for rule in [
+                dns_label, dns_subdomain, qualified_name, label_value, environment_name, config_key
+            ] { rule(&base); }
         }
     }
 }

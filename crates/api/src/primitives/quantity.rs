@@ -3,7 +3,8 @@
 
 use std::{borrow::Cow, fmt};
 
-/// An amount in billionths (nano) of its unit; finer fractions are rounded up (away from zero), magnitudes are capped at 2^63-1 units.
+/// An amount in billionths (nano) of its unit; finer fractions are rounded up (away from zero),
+/// magnitudes are capped at 2^63-1 units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Quantity {
     pub nano: i128,
@@ -27,12 +28,27 @@ enum Format {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     /// The string is not a number with an optional known suffix, or is longer than 64 bytes.
-    #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
+    #[error(
+        "quantities must match the regular expression \
+         '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
+    )]
     Malformed,
 }
 
-const DECIMAL: &[(&str, i32)] = &[("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
-const BINARY: &[(&str, u32)] = &[("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
+const DECIMAL: &[(&str, i32)] = &[
+    ("n", -9),
+    ("u", -6),
+    ("m", -3),
+    ("", 0),
+    ("k", 3),
+    ("M", 6),
+    ("G", 9),
+    ("T", 12),
+    ("P", 15),
+    ("E", 18),
+];
+const BINARY: &[(&str, u32)] =
+    &[("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
 
 fn parse(text: &str) -> Result<(Quantity, Format), QuantityError> {
     if text.is_empty() || text.len() > MAX_TEXT_BYTES {
@@ -51,7 +67,11 @@ fn parse(text: &str) -> Result<(Quantity, Format), QuantityError> {
     }
     let (exponent, shift, format) = parse_suffix(suffix).ok_or(QuantityError::Malformed)?;
     // digits * 10^(exponent - fraction digits + 9) * 2^shift billionths
-    let digits = if fraction.is_empty() { Cow::Borrowed(whole) } else { Cow::Owned(format!("{whole}{fraction}")) };
+    let digits = if fraction.is_empty() {
+        Cow::Borrowed(whole)
+    } else {
+        Cow::Owned(format!("{whole}{fraction}"))
+    };
     let power = exponent - fraction.len() as i32 + 9;
     let nano = scale_digits(digits.trim_start_matches('0'), power, shift);
     Ok((Quantity { nano: if negative { -nano } else { nano } }, format))
@@ -81,7 +101,11 @@ fn scale_digits(digits: &str, power: i32, shift: u32) -> i128 {
         return 0;
     }
     if power >= 0 {
-        let (Ok(value), Some(factor)) = (digits.parse::<i128>(), 10i128.checked_pow(power.unsigned_abs())) else { return CAP };
+        let (Ok(value), Some(factor)) =
+            (digits.parse::<i128>(), 10i128.checked_pow(power.unsigned_abs()))
+        else {
+            return CAP;
+        };
         return value.saturating_mul(factor).saturating_mul(1 << shift).min(CAP);
     }
     // Digits below one billionth only affect rounding, unless the shift scales them up. Keep as
@@ -154,8 +178,15 @@ impl Quantity {
 pub fn is_trivially_canonical(text: &str) -> bool {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let suffix = &text[digits..];
-    let is_known_suffix = || DECIMAL.iter().any(|(name, _)| *name == suffix) || BINARY.iter().any(|(name, _)| *name == suffix);
-    text == "0" || ((1..=3).contains(&digits) && !text.starts_with('0') && !suffix.starts_with('E') && is_known_suffix())
+    let is_known_suffix = || {
+        DECIMAL.iter().any(|(name, _)| *name == suffix)
+            || BINARY.iter().any(|(name, _)| *name == suffix)
+    };
+    text == "0"
+        || ((1..=3).contains(&digits)
+            && !text.starts_with('0')
+            && !suffix.starts_with('E')
+            && is_known_suffix())
 }
 
 /// Returns the canonical form: the same suffix style, no fraction and the largest exact suffix.
@@ -175,14 +206,20 @@ pub fn round_to_milli(canonical: &str) -> Option<String> {
         return None;
     }
     let (Quantity { nano }, format) = parse(canonical).ok()?;
-    (nano % MICRO != 0).then(|| format_quantity(Quantity { nano: nano.signum() * ceil(nano.abs(), MICRO) * MICRO }, format))
+    (nano % MICRO != 0).then(|| {
+        format_quantity(Quantity { nano: nano.signum() * ceil(nano.abs(), MICRO) * MICRO }, format)
+    })
 }
 
 fn format_quantity(quantity: Quantity, format: Format) -> String {
     match format {
-        Format::Binary if quantity.is_integer() && quantity.nano.abs() >= 1024 * NANO => format_binary(quantity.nano / NANO),
+        Format::Binary if quantity.is_integer() && quantity.nano.abs() >= 1024 * NANO => {
+            format_binary(quantity.nano / NANO)
+        }
         Format::Binary | Format::Decimal => quantity.to_string(),
-        Format::Exponent => format_decimal(quantity.nano, |exponent| if exponent == 0 { String::new() } else { format!("e{exponent}") }),
+        Format::Exponent => format_decimal(quantity.nano, |exponent| {
+            if exponent == 0 { String::new() } else { format!("e{exponent}") }
+        }),
     }
 }
 
@@ -190,7 +227,10 @@ impl fmt::Display for Quantity {
     /// Formats the quantity with a decimal SI suffix.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = format_decimal(self.nano, |exponent| {
-            DECIMAL.iter().find(|(_, e)| *e == exponent).map_or_else(|| format!("e{exponent}"), |(name, _)| (*name).to_owned())
+            DECIMAL
+                .iter()
+                .find(|(_, e)| *e == exponent)
+                .map_or_else(|| format!("e{exponent}"), |(name, _)| (*name).to_owned())
         });
         formatter.write_str(&text)
     }
@@ -229,13 +269,20 @@ fn clamp(value: i128) -> i64 {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn rounding_to_thousandths() {
-        let rows =
-            [("100u", Some("1m")), ("-1n", Some("-1m")), ("1999001u", Some("2")), ("1e-6", Some("1e-3")), ("5e-3", None), ("1m", None)];
+        let rows = [
+            ("100u", Some("1m")),
+            ("-1n", Some("-1m")),
+            ("1999001u", Some("2")),
+            ("1e-6", Some("1e-3")),
+            ("5e-3", None),
+            ("1m", None),
+        ];
         for (text, rounded) in rows {
             assert_eq!(round_to_milli(text).as_deref(), rounded, "{text}");
         }
@@ -283,7 +330,10 @@ mod tests {
 
     #[test]
     fn rejects_malformed_quantities() {
-        for text in ["", " ", "a", "1x", "1 Gi", "1..2", "1.2.3", "--1", "1ki", "1KI", "e3", ".", "1e", "1e+", "1mi", "ä", "+"] {
+        for text in [
+            "", " ", "a", "1x", "1 Gi", "1..2", "1.2.3", "--1", "1ki", "1KI", "e3", ".", "1e",
+            "1e+", "1mi", "ä", "+",
+        ] {
             // "1E" is one exa, but "1e" is invalid.
             assert!(Quantity::parse(text).is_err(), "{text:?}");
         }
@@ -302,7 +352,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn canonical_is_a_fixed_point(text in "[-+]?[0-9]{1,12}(\\.[0-9]{0,6})?(n|u|m|k|M|G|T|Ki|Mi|Gi|Ti|e[0-9]|E-[0-9])?") {
+        fn canonical_is_a_fixed_point(
+            text in "[-+]?[0-9]{1,12}(\\.[0-9]{0,6})?(n|u|m|k|M|G|T|Ki|Mi|Gi|Ti|e[0-9]|E-[0-9])?"
+        ) {
             let once = canonical(&text).unwrap();
             prop_assert_eq!(canonical(&once).unwrap(), once.clone());
             prop_assert!(!is_trivially_canonical(&text) || text == once);

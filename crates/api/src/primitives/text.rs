@@ -7,7 +7,9 @@ pub fn truncate(text: &str, max_bytes: usize) -> &str {
 
 /// Computes a 64-bit FNV-1a hash, which is stable across hosts and versions but not cryptographic.
 pub fn hash(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use piecework_json::{Map, Value};
 
@@ -59,15 +58,28 @@ fn encode_body(object: &Value) -> Option<Vec<u8>> {
     let api_version = object["apiVersion"].as_str()?;
     let mut raw = Vec::new();
     match (api_version.strip_prefix("meta.k8s.io/"), object["kind"].as_str()?) {
-        (Some(_), "PartialObjectMetadata") => write_message_field(&mut raw, 1, OBJECT_META, object.get("metadata"))?,
+        (Some(_), "PartialObjectMetadata") => {
+            write_message_field(&mut raw, 1, OBJECT_META, object.get("metadata"))?
+        }
         (Some(_), "PartialObjectMetadataList") => {
             let (metadata, _) = list_field_numbers(api_version);
             write_message_field(&mut raw, metadata, LIST_META, object.get("metadata"))?;
-            object["items"].as_array().into_iter().flatten().try_for_each(|item| list_item(&mut raw, item))?;
+            object["items"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .try_for_each(|item| list_item(&mut raw, item))?;
         }
         (_, kind) => match find_definition(api_version, kind) {
-            Some(definition) => write_message(definition, &definition.numbers, object.as_object()?, &mut raw),
-            None => write_message_field(&mut raw, 1, empty_kind_metadata(api_version, kind)?, object.get("metadata"))?,
+            Some(definition) => {
+                write_message(definition, &definition.numbers, object.as_object()?, &mut raw)
+            }
+            None => write_message_field(
+                &mut raw,
+                1,
+                empty_kind_metadata(api_version, kind)?,
+                object.get("metadata"),
+            )?,
         },
     }
     Some(raw)
@@ -76,7 +88,8 @@ fn encode_body(object: &Value) -> Option<Vec<u8>> {
 /// Returns the type of `metadata` in an always-empty kind or its list. The schema omits these
 /// kinds: the server only sends their empty lists and bookmarks, which have no other field.
 fn empty_kind_metadata(api_version: &str, kind: &str) -> Option<&'static str> {
-    let (kind, metadata) = kind.strip_suffix("List").map_or((kind, OBJECT_META), |item| (item, LIST_META));
+    let (kind, metadata) =
+        kind.strip_suffix("List").map_or((kind, OBJECT_META), |item| (item, LIST_META));
     kinds::is_always_empty(api_version, kind).then_some(metadata)
 }
 
@@ -94,7 +107,12 @@ pub fn watch_event(event: &str, envelope: &[u8]) -> Vec<u8> {
 }
 
 /// Writes a message field of the named definition.
-fn write_message_field(out: &mut Vec<u8>, number: u32, definition: &str, value: Option<&Value>) -> Option<()> {
+fn write_message_field(
+    out: &mut Vec<u8>,
+    number: u32,
+    definition: &str,
+    value: Option<&Value>,
+) -> Option<()> {
     let definition = schema::definition(definition)?;
     let mut inner = Vec::new();
     write_message(definition, &definition.numbers, value?.as_object()?, &mut inner);
@@ -102,7 +120,12 @@ fn write_message_field(out: &mut Vec<u8>, number: u32, definition: &str, value: 
     Some(())
 }
 
-fn write_message(definition: &Definition, numbers: &BTreeMap<u32, Number>, object: &Map, out: &mut Vec<u8>) {
+fn write_message(
+    definition: &Definition,
+    numbers: &BTreeMap<u32, Number>,
+    object: &Map,
+    out: &mut Vec<u8>,
+) {
     for (number, mapping) in numbers {
         match mapping {
             Number::Field(index) => {
@@ -124,7 +147,9 @@ fn write_message(definition: &Definition, numbers: &BTreeMap<u32, Number>, objec
 
 fn write_field(field: &Field, number: u32, value: &Value, out: &mut Vec<u8>) {
     match (&field.field_type, value) {
-        (Type::List(element), Value::Array(list)) => list.iter().for_each(|value| write_value(element, number, value, out)),
+        (Type::List(element), Value::Array(list)) => {
+            list.iter().for_each(|value| write_value(element, number, value, out))
+        }
         (Type::Map(element), Value::Object(map)) => {
             for (key, value) in map {
                 let mut entry = Vec::new();

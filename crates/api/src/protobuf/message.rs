@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use piecework_json::{Map, Value};
 
-use super::wire::{Reader, WireValue};
-use super::{MAGIC, DecodeError, decode_envelope};
+use super::{
+    DecodeError, MAGIC, decode_envelope,
+    wire::{Reader, WireValue},
+};
 use crate::schema::{Definition, Field, Number, Type};
 
 pub(super) fn decode_fields(
@@ -23,8 +24,12 @@ pub(super) fn decode_fields(
     let mut reader = Reader::new(bytes);
     while let Some((number, value)) = reader.next()? {
         match numbers.get(&number) {
-            Some(Number::Field(index)) => decode_field(&definition.fields[*index], number, value, depth, object)?,
-            Some(Number::Flattened(inner)) => decode_fields(definition, inner, value.bytes(number)?, depth, object)?,
+            Some(Number::Field(index)) => {
+                decode_field(&definition.fields[*index], number, value, depth, object)?
+            }
+            Some(Number::Flattened(inner)) => {
+                decode_fields(definition, inner, value.bytes(number)?, depth, object)?
+            }
             None => {}
         }
     }
@@ -35,27 +40,43 @@ pub(super) fn decode_fields(
 /// strings cannot hold them.
 ///
 /// Call this after `decode_fields`, because `stringData` wins regardless of wire order.
-pub(super) fn move_binary_string_data(secret: &Definition, bytes: &[u8], object: &mut Map) -> Result<(), DecodeError> {
+pub(super) fn move_binary_string_data(
+    secret: &Definition,
+    bytes: &[u8],
+    object: &mut Map,
+) -> Result<(), DecodeError> {
     let mut entries = BTreeMap::new();
     let mut reader = Reader::new(bytes);
     while let Some((number, value)) = reader.next()? {
-        if matches!(secret.numbers.get(&number), Some(Number::Field(index)) if secret.fields[*index].name == "stringData") {
+        if matches!(
+            secret.numbers.get(&number),
+            Some(Number::Field(index)) if secret.fields[*index].name == "stringData"
+        ) {
             let pair = value.bytes(number)?;
             entries.insert(find_string(pair, 1)?, find_bytes(pair, 2)?);
         }
     }
-    for (key, content) in entries.into_iter().filter(|(_, content)| std::str::from_utf8(content).is_err()) {
+    for (key, content) in
+        entries.into_iter().filter(|(_, content)| std::str::from_utf8(content).is_err())
+    {
         if let Some(string_data) = object.get_mut("stringData").and_then(Value::as_object_mut) {
             string_data.remove(&key);
         }
-        if let Value::Object(data) = object.get_or_insert_with("data", || Value::Object(Map::new())) {
+        if let Value::Object(data) = object.get_or_insert_with("data", || Value::Object(Map::new()))
+        {
             data.insert(key, Value::from(STANDARD.encode(content)));
         }
     }
     Ok(())
 }
 
-fn decode_field(field: &'static Field, number: u32, value: WireValue, depth: usize, object: &mut Map) -> Result<(), DecodeError> {
+fn decode_field(
+    field: &'static Field,
+    number: u32,
+    value: WireValue,
+    depth: usize,
+    object: &mut Map,
+) -> Result<(), DecodeError> {
     match &field.field_type {
         Type::List(element) => {
             let list = object.get_or_insert_with(field.name.as_str(), || Value::Array(Vec::new()));
@@ -66,7 +87,8 @@ fn decode_field(field: &'static Field, number: u32, value: WireValue, depth: usi
         Type::Map(element) => {
             let map = object.get_or_insert_with(field.name.as_str(), || Value::Object(Map::new()));
             if let Value::Object(map) = map {
-                let (key, value) = decode_map_entry(field, element, number, value.bytes(number)?, depth)?;
+                let (key, value) =
+                    decode_map_entry(field, element, number, value.bytes(number)?, depth)?;
                 map.insert(key, value);
             }
         }
@@ -91,7 +113,13 @@ fn decode_field(field: &'static Field, number: u32, value: WireValue, depth: usi
 }
 
 /// Decodes one list element or a packed run of numbers.
-fn decode_elements(element: &'static Type, number: u32, value: WireValue, depth: usize, list: &mut Vec<Value>) -> Result<(), DecodeError> {
+fn decode_elements(
+    element: &'static Type,
+    number: u32,
+    value: WireValue,
+    depth: usize,
+    list: &mut Vec<Value>,
+) -> Result<(), DecodeError> {
     if let (Type::Int32 | Type::Int64 | Type::Bool, WireValue::Bytes(packed)) = (element, value) {
         let mut reader = Reader::new(packed);
         while !reader.is_empty() {
@@ -105,13 +133,21 @@ fn decode_elements(element: &'static Type, number: u32, value: WireValue, depth:
 }
 
 /// Decodes a map entry `{1: key, 2: value}`.
-fn decode_map_entry(field: &'static Field, element: &'static Type, number: u32, bytes: &[u8], depth: usize) -> Result<(String, Value), DecodeError> {
+fn decode_map_entry(
+    field: &'static Field,
+    element: &'static Type,
+    number: u32,
+    bytes: &[u8],
+    depth: usize,
+) -> Result<(String, Value), DecodeError> {
     let mut reader = Reader::new(bytes);
     let (mut key, mut decoded) = (String::new(), None);
     while let Some((inner, value)) = reader.next()? {
         match inner {
             1 => key = value.text(number)?.to_owned(),
-            2 if field.wrapped => decoded = Some(decode_wrapped_list(element, value.bytes(number)?, depth)?),
+            2 if field.wrapped => {
+                decoded = Some(decode_wrapped_list(element, value.bytes(number)?, depth)?)
+            }
             2 => decoded = Some(decode_value(element, number, value, depth)?),
             _ => {}
         }
@@ -121,7 +157,9 @@ fn decode_map_entry(field: &'static Field, element: &'static Type, number: u32, 
         None if field.wrapped => Value::Array(Vec::new()),
         // An omitted value is the zero value.
         None => match element {
-            Type::Int32 | Type::Int64 | Type::Bool => decode_value(element, number, WireValue::Varint(0), depth)?,
+            Type::Int32 | Type::Int64 | Type::Bool => {
+                decode_value(element, number, WireValue::Varint(0), depth)?
+            }
             _ => decode_value(element, number, WireValue::Bytes(&[]), depth)?,
         },
     };
@@ -129,7 +167,11 @@ fn decode_map_entry(field: &'static Field, element: &'static Type, number: u32, 
 }
 
 /// Decodes a list wrapped in a message `{1: elements}`.
-fn decode_wrapped_list(list_type: &'static Type, bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
+fn decode_wrapped_list(
+    list_type: &'static Type,
+    bytes: &[u8],
+    depth: usize,
+) -> Result<Value, DecodeError> {
     let mut list = Vec::new();
     if let Type::List(element) = list_type {
         let mut reader = Reader::new(bytes);
@@ -143,7 +185,12 @@ fn decode_wrapped_list(list_type: &'static Type, bytes: &[u8], depth: usize) -> 
 }
 
 /// Decodes a single list element or map value.
-fn decode_value(element: &'static Type, number: u32, value: WireValue, depth: usize) -> Result<Value, DecodeError> {
+fn decode_value(
+    element: &'static Type,
+    number: u32,
+    value: WireValue,
+    depth: usize,
+) -> Result<Value, DecodeError> {
     match element {
         Type::Object(id) => {
             let mut inner = Map::new();
@@ -155,7 +202,12 @@ fn decode_value(element: &'static Type, number: u32, value: WireValue, depth: us
 }
 
 /// Decodes a scalar. Returns `None` if its JSON form is null.
-fn decode_scalar(scalar_type: &Type, number: u32, value: WireValue, depth: usize) -> Result<Option<Value>, DecodeError> {
+fn decode_scalar(
+    scalar_type: &Type,
+    number: u32,
+    value: WireValue,
+    depth: usize,
+) -> Result<Option<Value>, DecodeError> {
     Ok(Some(match scalar_type {
         // Go clients may truncate a string mid-character. Replace invalid bytes as the JSON decoder
         // does.
@@ -166,7 +218,9 @@ fn decode_scalar(scalar_type: &Type, number: u32, value: WireValue, depth: usize
         Type::Bool => Value::Bool(value.varint(number)? != 0),
         Type::Double => value.double(number)?.into(),
         Type::Bytes => Value::from(STANDARD.encode(value.bytes(number)?)),
-        Type::Time | Type::MicroTime => return decode_time(scalar_type, number, value.bytes(number)?),
+        Type::Time | Type::MicroTime => {
+            return decode_time(scalar_type, number, value.bytes(number)?);
+        }
         Type::Quantity => {
             let text = find_string(value.bytes(number)?, 1)?;
             Value::from(if text.is_empty() { "0".to_owned() } else { text })
@@ -192,7 +246,8 @@ fn decode_time(time_type: &Type, number: u32, bytes: &[u8]) -> Result<Option<Val
         }
     }
     let whole_seconds = *time_type == Type::Time;
-    let timestamp = Timestamp::new(seconds, if whole_seconds { 0 } else { nanoseconds }).map_err(|_| DecodeError::Time(number))?;
+    let timestamp = Timestamp::new(seconds, if whole_seconds { 0 } else { nanoseconds })
+        .map_err(|_| DecodeError::Time(number))?;
     let format = if whole_seconds { "%Y-%m-%dT%H:%M:%SZ" } else { "%Y-%m-%dT%H:%M:%S.%6fZ" };
     Ok(Some(Value::from(timestamp.strftime(format).to_string())))
 }

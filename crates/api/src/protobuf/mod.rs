@@ -11,9 +11,8 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-use piecework_json::Value;
-
 pub use encode::{encode, list_head, list_item, watch_event};
+use piecework_json::Value;
 
 use crate::{schema, status::Status};
 
@@ -56,7 +55,9 @@ pub(crate) enum DecodeError {
 ///
 /// Returns a 400 status if the body is malformed or its kind or encoding is unsupported.
 pub fn decode(bytes: &[u8]) -> Result<Value, Status> {
-    decode_envelope(bytes, MAX_ENVELOPE_DEPTH).map_err(|error| Status::bad_request(format!("unable to decode the protobuf body: {error}")))
+    decode_envelope(bytes, MAX_ENVELOPE_DEPTH).map_err(|error| {
+        Status::bad_request(format!("unable to decode the protobuf body: {error}"))
+    })
 }
 
 /// Finds the message of a kind, including older versions that share the message of the current one.

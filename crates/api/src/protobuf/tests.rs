@@ -6,8 +6,10 @@ use piecework_json::{Value, json};
 use proptest::prelude::*;
 
 use super::*;
-use crate::decode::{FieldValidation, by_definition};
-use crate::schema::{Definition, Number, Type};
+use crate::{
+    decode::{FieldValidation, by_definition},
+    schema::{Definition, Number, Type},
+};
 
 macro_rules! recorded {
     ($name:literal) => {
@@ -36,8 +38,13 @@ fn body(name: &str) -> Value {
 fn recorded_bodies_pass_strict_decoding() {
     for (name, bytes) in RECORDED {
         let object = decode(bytes).unwrap();
-        let definition = crate::schema::by_kind(object["apiVersion"].as_str().unwrap(), object["kind"].as_str().unwrap()).unwrap();
-        by_definition(&definition.name, object, FieldValidation::Strict).unwrap_or_else(|e| panic!("{name}: {}", e.message));
+        let definition = crate::schema::by_kind(
+            object["apiVersion"].as_str().unwrap(),
+            object["kind"].as_str().unwrap(),
+        )
+        .unwrap();
+        by_definition(&definition.name, object, FieldValidation::Strict)
+            .unwrap_or_else(|e| panic!("{name}: {}", e.message));
     }
 }
 
@@ -58,9 +65,13 @@ const AS_JSON: &[(&str, &str)] = &[
 fn protobuf_and_json_decode_equally() {
     for (name, text) in AS_JSON {
         let from_protobuf = body(name);
-        let definition =
-            crate::schema::by_kind(from_protobuf["apiVersion"].as_str().unwrap(), from_protobuf["kind"].as_str().unwrap()).unwrap();
-        let strict = |value: Value| by_definition(&definition.name, value, FieldValidation::Strict).unwrap();
+        let definition = crate::schema::by_kind(
+            from_protobuf["apiVersion"].as_str().unwrap(),
+            from_protobuf["kind"].as_str().unwrap(),
+        )
+        .unwrap();
+        let strict =
+            |value: Value| by_definition(&definition.name, value, FieldValidation::Strict).unwrap();
         assert_eq!(strict(from_protobuf), strict(serde_json::from_str(text).unwrap()), "{name}");
     }
 }
@@ -72,17 +83,29 @@ fn keeps_explicit_zeros_and_flattened_fields() {
     assert_eq!(job["metadata"]["ownerReferences"][0]["uid"], "u-1");
     assert_eq!(job["spec"]["backoffLimit"], 0);
     assert_eq!(job["spec"]["suspend"], false);
-    assert!(job["metadata"].get("generation").is_none() && job["metadata"].get("creationTimestamp").is_none());
+    assert!(
+        job["metadata"].get("generation").is_none()
+            && job["metadata"].get("creationTimestamp").is_none()
+    );
     let spec = &job["spec"]["template"]["spec"];
     assert_eq!(
         spec["volumes"],
-        json!([{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Gi"}}, {"name": "w", "configMap": {"name": "cm", "optional": true}}])
+        json!([
+            {"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Gi"}},
+            {"name": "w", "configMap": {"name": "cm", "optional": true}}
+        ])
     );
     let container = &spec["containers"][0];
     assert_eq!(container["ports"], json!([{"containerPort": 80}]));
     assert_eq!(container["resources"], json!({"limits": {"cpu": "100m", "memory": "1Gi"}}));
-    assert_eq!(container["livenessProbe"], json!({"httpGet": {"path": "/", "port": "web"}, "periodSeconds": 5}));
-    assert_eq!(container["env"], json!([{"name": "K", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]));
+    assert_eq!(
+        container["livenessProbe"],
+        json!({"httpGet": {"path": "/", "port": "web"}, "periodSeconds": 5})
+    );
+    assert_eq!(
+        container["env"],
+        json!([{"name": "K", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}])
+    );
     assert!(spec.get("hostNetwork").is_none() && spec.get("nodeName").is_none());
 }
 
@@ -113,21 +136,36 @@ fn envelope_of(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 
 #[test]
 fn delete_options_and_negative_numbers() {
-    let raw = [number(1, -5), field(2, &field(1, b"uid-1")), field(4, b"Background"), field(5, b"All")].concat();
+    let raw =
+        [number(1, -5), field(2, &field(1, b"uid-1")), field(4, b"Background"), field(5, b"All")]
+            .concat();
     assert_eq!(
         decode(&envelope_of("v1", "DeleteOptions", &raw)).unwrap(),
-        json!({"kind": "DeleteOptions", "apiVersion": "v1", "gracePeriodSeconds": -5, "preconditions": {"uid": "uid-1"}, "propagationPolicy": "Background", "dryRun": ["All"]})
+        json!({
+            "kind": "DeleteOptions",
+            "apiVersion": "v1",
+            "gracePeriodSeconds": -5,
+            "preconditions": {"uid": "uid-1"},
+            "propagationPolicy": "Background",
+            "dryRun": ["All"],
+        })
     );
 }
 
 #[test]
 fn times_and_embedded_json() {
     // metadata {8: creationTimestamp, 9: deletionTimestamp, 17: managedFields {7: fieldsV1}}
-    let managed = field(17, &[field(1, b"kubectl"), field(7, &field(1, br#"{"f:spec":{}}"#))].concat());
-    let metadata = [field(8, b""), field(9, &[number(1, 1_714_557_600), number(2, 5)].concat()), managed].concat();
+    let managed =
+        field(17, &[field(1, b"kubectl"), field(7, &field(1, br#"{"f:spec":{}}"#))].concat());
+    let metadata =
+        [field(8, b""), field(9, &[number(1, 1_714_557_600), number(2, 5)].concat()), managed]
+            .concat();
     assert_eq!(
         decode(&envelope_of("v1", "ConfigMap", &field(1, &metadata))).unwrap()["metadata"],
-        json!({"deletionTimestamp": "2024-05-01T10:00:00Z", "managedFields": [{"manager": "kubectl", "fieldsV1": {"f:spec": {}}}]})
+        json!({
+            "deletionTimestamp": "2024-05-01T10:00:00Z",
+            "managedFields": [{"manager": "kubectl", "fieldsV1": {"f:spec": {}}}],
+        })
     );
     // Lease spec {3: acquireTime, 4: renewTime}
     let lease = field(2, &field(4, &[number(1, 1_714_557_600), number(2, 123_456_789)].concat()));
@@ -139,30 +177,41 @@ fn times_and_embedded_json() {
 
 #[test]
 fn packed_and_wrapped_lists() {
-    // PodSecurityContext.supplementalGroups (spec 2, securityContext 14, field 4), once packed and once not.
+    // PodSecurityContext.supplementalGroups (spec 2, securityContext 14, field 4), once packed and
+    // once not.
     let groups = [field(4, &[varint(1), varint(2)].concat()), number(4, 3)].concat();
     let pod = field(2, &field(14, &groups));
-    assert_eq!(decode(&envelope_of("v1", "Pod", &pod)).unwrap()["spec"]["securityContext"]["supplementalGroups"], json!([1, 2, 3]));
+    assert_eq!(
+        decode(&envelope_of("v1", "Pod", &pod)).unwrap()["spec"]["securityContext"]["supplementalGroups"],
+        json!([1, 2, 3])
+    );
     // TokenReview status 3, user 2, extra 4: a map to a message around a list.
     let extra = [field(1, b"k"), field(2, &[field(1, b"a"), field(1, b"b")].concat())].concat();
     let review = field(3, &field(2, &field(4, &extra)));
     assert_eq!(
-        decode(&envelope_of("authentication.k8s.io/v1", "TokenReview", &review)).unwrap()["status"]["user"]["extra"],
+        decode(&envelope_of("authentication.k8s.io/v1", "TokenReview", &review)).unwrap()["status"]
+            ["user"]["extra"],
         json!({"k": ["a", "b"]})
     );
 }
 
 #[test]
 fn accepts_truncated_utf8_and_legacy_versions() {
-    let truncated = decode(&envelope_of("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
+    let truncated =
+        decode(&envelope_of("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
     assert_eq!(truncated["metadata"]["name"], "caf\u{fffd}");
-    assert_eq!(decode(&envelope_of("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()["metadata"]["name"], "p");
+    assert_eq!(
+        decode(&envelope_of("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()["metadata"]
+            ["name"],
+        "p"
+    );
 }
 
 #[test]
 fn binary_string_data_arrives_unchanged() {
     // Secret {2: data, 4: stringData}
-    let entry = |tag: u32, content: &[u8]| field(tag, &[field(1, b"k"), field(2, content)].concat());
+    let entry =
+        |tag: u32, content: &[u8]| field(tag, &[field(1, b"k"), field(2, content)].concat());
     // (entries, `data.k`, `stringData.k`)
     let rows = [
         (vec![entry(4, b"\x00\xff")], Some("AP8="), None),
@@ -173,7 +222,11 @@ fn binary_string_data_arrives_unchanged() {
     ];
     for (entries, data, text) in rows {
         let secret = decode(&envelope_of("v1", "Secret", &entries.concat())).unwrap();
-        assert_eq!((secret["data"]["k"].as_str(), secret["stringData"]["k"].as_str()), (data, text), "{entries:?}");
+        assert_eq!(
+            (secret["data"]["k"].as_str(), secret["stringData"]["k"].as_str()),
+            (data, text),
+            "{entries:?}"
+        );
     }
 }
 
@@ -187,7 +240,10 @@ fn rejects_malformed_bodies() {
         (job[..job.len() - 20].to_vec(), "unexpected end"),
         (envelope_of("v1", "Nothing", b""), "no kind \"Nothing\" is registered for version \"v1\""),
         (envelope_of("v1", "ConfigMap", &field(1, &number(1, 5))), "field 1 has wire type 0"),
-        (envelope_of("v1", "ConfigMap", &field(1, &field(8, &number(1, i64::MAX)))), "time out of range"),
+        (
+            envelope_of("v1", "ConfigMap", &field(1, &field(8, &number(1, i64::MAX)))),
+            "time out of range",
+        ),
         (envelope_of("v1", "ConfigMap", &[0x0b]), "wire type 3"),
         (envelope_of("v1", "ConfigMap", &[0xff; 12]), "64 bits"),
         ([envelope_of("v1", "ConfigMap", b""), field(3, b"gzip")].concat(), "content encoding"),
@@ -219,7 +275,10 @@ fn sample_object(definition: &'static Definition, ancestors: &mut Vec<&'static s
     Value::Object(object)
 }
 
-fn collect(numbers: &std::collections::BTreeMap<u32, Number>, indices: &mut std::collections::BTreeSet<usize>) {
+fn collect(
+    numbers: &std::collections::BTreeMap<u32, Number>,
+    indices: &mut std::collections::BTreeSet<usize>,
+) {
     for number in numbers.values() {
         match number {
             Number::Field(index) => {
@@ -245,8 +304,15 @@ fn sample_value(value_type: &'static Type, ancestors: &mut Vec<&'static str>) ->
         Type::Any => json!({"f:spec": {".": {}}}),
         Type::Object(id) if ancestors.contains(&id.get().name.as_str()) => return None,
         Type::Object(id) => sample_object(id.get(), ancestors),
-        Type::List(element) => json!([sample_value(element, ancestors)?, sample_value(element, ancestors)?]),
-        Type::Map(element) => json!({"a": sample_value(element, ancestors)?, "b/c": sample_value(element, ancestors)?}),
+        Type::List(element) => {
+            json!([sample_value(element, ancestors)?, sample_value(element, ancestors)?])
+        }
+        Type::Map(element) => {
+            json!({
+                "a": sample_value(element, ancestors)?,
+                "b/c": sample_value(element, ancestors)?,
+            })
+        }
     })
 }
 
@@ -255,7 +321,8 @@ fn every_kind_round_trips() {
     let mut seen = 0;
     for definition in crate::schema::definitions() {
         for (group, version, kind) in &definition.kinds {
-            let api_version = if group.is_empty() { version.clone() } else { format!("{group}/{version}") };
+            let api_version =
+                if group.is_empty() { version.clone() } else { format!("{group}/{version}") };
             let mut object = sample_object(definition, &mut Vec::new());
             object["apiVersion"] = json!(api_version);
             object["kind"] = json!(kind);
@@ -276,7 +343,11 @@ fn recorded_bodies_round_trip() {
 
 #[test]
 fn skips_kinds_without_message() {
-    for (api_version, kind) in [("meta.k8s.io/v1", "Table"), ("v1", "Nothing"), ("apidiscovery.k8s.io/v2", "APIGroupDiscoveryList")] {
+    for (api_version, kind) in [
+        ("meta.k8s.io/v1", "Table"),
+        ("v1", "Nothing"),
+        ("apidiscovery.k8s.io/v2", "APIGroupDiscoveryList"),
+    ] {
         assert_eq!(encode(&json!({"apiVersion": api_version, "kind": kind, "metadata": {}})), None);
     }
     assert_eq!(encode(&json!([])), None);
@@ -284,26 +355,56 @@ fn skips_kinds_without_message() {
 
 #[test]
 fn encodes_partial_metadata_and_watch_frames() {
-    let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": {"name": "a"}});
+    let partial = json!({
+        "kind": "PartialObjectMetadata",
+        "apiVersion": "meta.k8s.io/v1",
+        "metadata": {"name": "a"},
+    });
     let meta = field(1, &field(1, b"a"));
     let one = encode(&partial).unwrap();
     assert_eq!(one, envelope_of("meta.k8s.io/v1", "PartialObjectMetadata", &meta));
-    let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": {"resourceVersion": "7"}, "items": [partial]});
+    let list = json!({
+        "kind": "PartialObjectMetadataList",
+        "apiVersion": "meta.k8s.io/v1",
+        "metadata": {"resourceVersion": "7"},
+        "items": [partial],
+    });
     let raw = [field(1, &field(2, b"7")), field(2, &meta)].concat();
-    assert_eq!(encode(&list).unwrap(), envelope_of("meta.k8s.io/v1", "PartialObjectMetadataList", &raw));
+    assert_eq!(
+        encode(&list).unwrap(),
+        envelope_of("meta.k8s.io/v1", "PartialObjectMetadataList", &raw)
+    );
     let event = [field(1, b"ADDED"), field(2, &field(1, &one))].concat();
-    assert_eq!(watch_event("ADDED", &one), [&(event.len() as u32).to_be_bytes()[..], &event].concat());
+    assert_eq!(
+        watch_event("ADDED", &one),
+        [&(event.len() as u32).to_be_bytes()[..], &event].concat()
+    );
 }
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), kind in prop::sample::select(vec![("v1", "Pod"), ("batch/v1", "Job"), ("v1", "Secret"), ("v1", "ConfigMap"), ("coordination.k8s.io/v1", "Lease")])) {
+    fn arbitrary_bytes_never_panic(
+        bytes in prop::collection::vec(any::<u8>(), 0..200),
+        kind in prop::sample::select(
+            vec![
+                ("v1", "Pod"),
+                ("batch/v1", "Job"),
+                ("v1", "Secret"),
+                ("v1", "ConfigMap"),
+                ("coordination.k8s.io/v1", "Lease")
+            ]
+        )
+    ) {
         let _ = decode(&bytes);
         let _ = decode(&envelope_of(kind.0, kind.1, &bytes));
     }
 
     #[test]
-    fn damaged_bodies_never_panic(body_index in 0..RECORDED.len(), offset in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn damaged_bodies_never_panic(
+        body_index in 0..RECORDED.len(),
+        offset in any::<prop::sample::Index>(),
+        byte in any::<u8>()
+    ) {
         let mut bytes = RECORDED[body_index].1.to_vec();
         let offset = offset.index(bytes.len());
         bytes[offset] = byte;

@@ -1,18 +1,22 @@
 //! Evaluates node selectors and node affinity against a node.
 
-use crate::label_selector;
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
+
+use crate::label_selector;
 
 /// Returns true if the node satisfies both `nodeSelector` and the required node affinity.
 pub fn matches(spec: &PodSpec, node: &Node) -> bool {
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key));
-    let selected = spec.node_selector.iter().flatten().all(|(key, value)| label(key) == Some(value));
-    let required = spec
-        .affinity
-        .as_ref()
-        .and_then(|affinity| affinity.node_affinity.as_ref())
-        .and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
-    selected && required.is_none_or(|required| required.node_selector_terms.iter().any(|term| term_matches(term, node)))
+    let selected =
+        spec.node_selector.iter().flatten().all(|(key, value)| label(key) == Some(value));
+    let required =
+        spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref()).and_then(
+            |affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref(),
+        );
+    selected
+        && required.is_none_or(|required| {
+            required.node_selector_terms.iter().any(|term| term_matches(term, node))
+        })
 }
 
 /// Returns the total weight of the matching preferred terms.
@@ -32,11 +36,18 @@ pub fn preference(spec: &PodSpec, node: &Node) -> i64 {
 pub fn term_matches(term: &NodeSelectorTerm, node: &Node) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
-    let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key)).map(String::as_str);
-    let field = |key: &str| if key == "metadata.name" { node.metadata.name.as_deref() } else { None };
+    let label = |key: &str| {
+        node.metadata.labels.as_ref().and_then(|labels| labels.get(key)).map(String::as_str)
+    };
+    let field =
+        |key: &str| if key == "metadata.name" { node.metadata.name.as_deref() } else { None };
     !(expressions.is_empty() && fields.is_empty())
-        && expressions.iter().all(|requirement| matches_requirement(requirement, label(&requirement.key)))
-        && fields.iter().all(|requirement| matches_requirement(requirement, field(&requirement.key)))
+        && expressions
+            .iter()
+            .all(|requirement| matches_requirement(requirement, label(&requirement.key)))
+        && fields
+            .iter()
+            .all(|requirement| matches_requirement(requirement, field(&requirement.key)))
 }
 
 fn matches_requirement(requirement: &NodeSelectorRequirement, actual: Option<&str>) -> bool {

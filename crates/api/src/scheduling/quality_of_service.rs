@@ -1,8 +1,9 @@
 //! Computes a Pod's QoS class from its CPU and memory resources, including init containers (API
 //! reference, PodStatus `qosClass`).
 
-use crate::quantity::Quantity;
 use piecework_json::Value;
+
+use crate::quantity::Quantity;
 
 /// A Pod's quality of service class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,15 +35,23 @@ impl QualityOfService {
 
     /// Classifies a Pod by its Pod-level CPU and memory if any are set, and otherwise by those of
     /// its containers.
-    pub fn from_resources(pod: [RequestAndLimit; 2], containers: impl IntoIterator<Item = RequestAndLimit>) -> Self {
-        if pod.iter().any(|amounts| amounts.request.or(amounts.limit).is_some()) { Self::classify(pod) } else { Self::classify(containers) }
+    pub fn from_resources(
+        pod: [RequestAndLimit; 2],
+        containers: impl IntoIterator<Item = RequestAndLimit>,
+    ) -> Self {
+        if pod.iter().any(|amounts| amounts.request.or(amounts.limit).is_some()) {
+            Self::classify(pod)
+        } else {
+            Self::classify(containers)
+        }
     }
 
     fn classify(all: impl IntoIterator<Item = RequestAndLimit>) -> Self {
         let (mut any, mut guaranteed) = (false, true);
         for RequestAndLimit { request, limit } in all {
             // A missing request defaults to the limit. Zero counts as unset.
-            let [request, limit] = [request.or(limit), limit].map(|amount| amount.filter(|amount| amount.nano > 0));
+            let [request, limit] =
+                [request.or(limit), limit].map(|amount| amount.filter(|amount| amount.nano > 0));
             any |= request.is_some() || limit.is_some();
             guaranteed &= limit.is_some() && request == limit;
         }
@@ -55,12 +64,18 @@ impl QualityOfService {
 
     /// Classifies a Pod from its `spec`.
     pub fn from_spec(spec: &Value) -> Self {
-        let containers = ["initContainers", "containers"].into_iter().flat_map(|list| spec[list].as_array().into_iter().flatten());
+        let containers = ["initContainers", "containers"]
+            .into_iter()
+            .flat_map(|list| spec[list].as_array().into_iter().flatten());
         let amount = |container: &Value, list: &str, resource: &str| {
-            container["resources"][list][resource].as_str().and_then(|text| Quantity::parse(text).ok())
+            container["resources"][list][resource]
+                .as_str()
+                .and_then(|text| Quantity::parse(text).ok())
         };
-        let amounts =
-            |container, resource| RequestAndLimit { request: amount(container, "requests", resource), limit: amount(container, "limits", resource) };
+        let amounts = |container, resource| RequestAndLimit {
+            request: amount(container, "requests", resource),
+            limit: amount(container, "limits", resource),
+        };
         let cpu_and_memory = |holder| ["cpu", "memory"].map(|resource| amounts(holder, resource));
         Self::from_resources(cpu_and_memory(spec), containers.flat_map(cpu_and_memory))
     }
@@ -68,8 +83,9 @@ impl QualityOfService {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn classes() {
@@ -79,15 +95,49 @@ mod tests {
             (json!([{"requests": {"cpu": "1"}}]), "Burstable"),
             (json!([{"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}]), "Burstable"),
             (json!([{"limits": {"cpu": "1", "memory": "1Gi"}}]), "Guaranteed"),
-            (json!([{"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m", "memory": "1024Mi"}}]), "Guaranteed"),
-            (json!([{"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}}, {}]), "Burstable"),
-            (json!([{"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}}]), "Burstable"),
-            (json!([{"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0"}}]), "Burstable"),
+            (
+                json!([{
+                    "limits": {"cpu": "1", "memory": "1Gi"},
+                    "requests": {"cpu": "1000m", "memory": "1024Mi"},
+                }]),
+                "Guaranteed",
+            ),
+            (
+                json!([
+                    {
+                        "limits": {"cpu": "1", "memory": "1Gi"},
+                        "requests": {"cpu": "1", "memory": "1Gi"},
+                    },
+                    {}
+                ]),
+                "Burstable",
+            ),
+            (
+                json!([{
+                    "limits": {"cpu": "2", "memory": "1Gi"},
+                    "requests": {"cpu": "1", "memory": "1Gi"},
+                }]),
+                "Burstable",
+            ),
+            (
+                json!([{"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0"}}]),
+                "Burstable",
+            ),
         ] {
-            let containers: Vec<Value> = resources.as_array().into_iter().flatten().map(|r| json!({"resources": r})).collect();
-            assert_eq!(QualityOfService::from_spec(&json!({"containers": containers})).as_str(), class, "{resources}");
+            let containers: Vec<Value> = resources
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|r| json!({"resources": r}))
+                .collect();
+            assert_eq!(
+                QualityOfService::from_spec(&json!({"containers": containers})).as_str(),
+                class,
+                "{resources}"
+            );
         }
-        let pod_level = json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}, "containers": [{}]});
+        let pod_level =
+            json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}, "containers": [{}]});
         assert_eq!(QualityOfService::from_spec(&pod_level), QualityOfService::Guaranteed);
     }
 }

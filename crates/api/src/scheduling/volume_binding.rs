@@ -1,5 +1,7 @@
 //! Matches PersistentVolumes to claims. Shared by the scheduler and the volume controller.
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use k8s_openapi::{
     api::{
         core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
@@ -7,7 +9,6 @@ use k8s_openapi::{
     },
     apimachinery::pkg::{api::resource::Quantity as ApiQuantity, apis::meta::v1::ObjectMeta},
 };
-use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{affinity, label_selector, quantity::Quantity};
 
@@ -34,17 +35,39 @@ pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
 
 /// Returns the name of the claim that backs a Pod volume.
 pub fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
-    let ephemeral = || volume.ephemeral.as_ref().map(|_| ephemeral_claim_name(pod.metadata.name.as_deref().unwrap_or_default(), &volume.name));
-    volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone()).or_else(ephemeral)
+    let ephemeral = || {
+        volume.ephemeral.as_ref().map(|_| {
+            ephemeral_claim_name(pod.metadata.name.as_deref().unwrap_or_default(), &volume.name)
+        })
+    };
+    volume
+        .persistent_volume_claim
+        .as_ref()
+        .map(|source| source.claim_name.clone())
+        .or_else(ephemeral)
 }
 
 /// Returns an error message if an ephemeral claim is not owned by the Pod. A claim that only
 /// matches by name may hold another workload's data.
 pub fn ownership_error(claim: &PersistentVolumeClaim, pod: &Pod) -> Option<String> {
     let mut owners = claim.metadata.owner_references.iter().flatten();
-    let is_owned = owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref());
-    let key = |metadata: &ObjectMeta| format!("{}/{}", metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
-    (!is_owned).then(|| format!("PVC {} was not created for pod {} (pod is not owner)", key(&claim.metadata), key(&pod.metadata)))
+    let is_owned = owners.any(|owner| {
+        owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref()
+    });
+    let key = |metadata: &ObjectMeta| {
+        format!(
+            "{}/{}",
+            metadata.namespace.as_deref().unwrap_or_default(),
+            metadata.name.as_deref().unwrap_or_default()
+        )
+    };
+    (!is_owned).then(|| {
+        format!(
+            "PVC {} was not created for pod {} (pod is not owner)",
+            key(&claim.metadata),
+            key(&pod.metadata)
+        )
+    })
 }
 
 /// Returns true if the class delays binding until a consuming Pod has a node.
@@ -79,28 +102,42 @@ fn legacy_class(metadata: &ObjectMeta) -> Option<&str> {
 /// Returns true if the volume's `claimRef` names this claim. A reference without a UID, as set by
 /// an administrator, matches by name.
 pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let Some(claim_ref) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return false };
+    let Some(claim_ref) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else {
+        return false;
+    };
     let uid = claim_ref.uid.as_deref().unwrap_or_default();
-    let same_name = claim_ref.namespace == claim.metadata.namespace && claim_ref.name == claim.metadata.name;
+    let same_name =
+        claim_ref.namespace == claim.metadata.namespace && claim_ref.name == claim.metadata.name;
     same_name && (uid.is_empty() || Some(uid) == claim.metadata.uid.as_deref())
 }
 
 /// Returns true if the node satisfies the volume's node affinity.
 pub fn is_accessible_from(volume: &PersistentVolume, node: &Node) -> bool {
-    let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
-    required.is_none_or(|required| required.node_selector_terms.iter().any(|term| affinity::term_matches(term, node)))
+    let required =
+        volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    required.is_none_or(|required| {
+        required.node_selector_terms.iter().any(|term| affinity::term_matches(term, node))
+    })
 }
 
 /// Returns the reason the volume cannot be bound to the claim, if any.
 pub fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
-    let (Some(claim_spec), Some(volume_spec)) = (claim.spec.as_ref(), volume.spec.as_ref()) else { return Some("spec is missing") };
+    let (Some(claim_spec), Some(volume_spec)) = (claim.spec.as_ref(), volume.spec.as_ref()) else {
+        return Some("spec is missing");
+    };
     if storage(volume_spec.capacity.as_ref()) < requested_storage(claim) {
         return Some("requested PV is too small");
     }
-    if legacy_class(&volume.metadata).or(volume_spec.storage_class_name.as_deref()).unwrap_or_default() != class(claim) {
+    if legacy_class(&volume.metadata)
+        .or(volume_spec.storage_class_name.as_deref())
+        .unwrap_or_default()
+        != class(claim)
+    {
         return Some("storageClassName does not match");
     }
-    if volume_spec.volume_mode.as_deref().unwrap_or(DEFAULT_VOLUME_MODE) != claim_spec.volume_mode.as_deref().unwrap_or(DEFAULT_VOLUME_MODE) {
+    if volume_spec.volume_mode.as_deref().unwrap_or(DEFAULT_VOLUME_MODE)
+        != claim_spec.volume_mode.as_deref().unwrap_or(DEFAULT_VOLUME_MODE)
+    {
         return Some("incompatible volumeMode");
     }
     let modes = volume_spec.access_modes.as_deref().unwrap_or_default();
@@ -125,17 +162,22 @@ pub fn find_best_match<'a>(
             && volume.metadata.deletion_timestamp.is_none()
             && is_available(volume)
             && mismatch(claim, volume).is_none()
-            && (selector.is_none() || label_selector::matches(selector, volume.metadata.labels.as_ref()))
+            && (selector.is_none()
+                || label_selector::matches(selector, volume.metadata.labels.as_ref()))
             && node.is_none_or(|node| is_accessible_from(volume, node))
     };
-    volumes
-        .into_iter()
-        .filter(|volume| fits(volume))
-        .min_by_key(|volume| (storage(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref())), volume.metadata.name.clone()))
+    volumes.into_iter().filter(|volume| fits(volume)).min_by_key(|volume| {
+        (
+            storage(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref())),
+            volume.metadata.name.clone(),
+        )
+    })
 }
 
 fn storage(list: Option<&BTreeMap<String, ApiQuantity>>) -> Quantity {
-    list.and_then(|list| list.get("storage")).and_then(|amount| Quantity::parse(&amount.0).ok()).unwrap_or_default()
+    list.and_then(|list| list.get("storage"))
+        .and_then(|amount| Quantity::parse(&amount.0).ok())
+        .unwrap_or_default()
 }
 
 /// Returns the claim's storage request.

@@ -51,8 +51,10 @@ struct FieldRow<'a> {
 }
 
 pub(super) fn load() -> Schema {
-    let rows: BTreeMap<&str, DefinitionRow> = serde_json::from_str(DATA).expect("the embedded schema is written by `cargo xtask schema`");
-    let by_name: BTreeMap<String, usize> = rows.keys().enumerate().map(|(index, name)| ((*name).to_owned(), index)).collect();
+    let rows: BTreeMap<&str, DefinitionRow> =
+        serde_json::from_str(DATA).expect("the embedded schema is written by `cargo xtask schema`");
+    let by_name: BTreeMap<String, usize> =
+        rows.keys().enumerate().map(|(index, name)| ((*name).to_owned(), index)).collect();
     let mut by_kind = BTreeMap::new();
     let mut definitions = Vec::with_capacity(rows.len());
     for (index, (name, row)) in rows.into_iter().enumerate() {
@@ -62,12 +64,23 @@ pub(super) fn load() -> Schema {
             insert_number(&mut numbers, &row.number, field_index);
             fields.push(typed_field(field, row, &by_name));
         }
-        let kinds: Vec<_> = row.kinds.iter().map(|(g, v, k)| ((*g).to_owned(), (*v).to_owned(), (*k).to_owned())).collect();
+        let kinds: Vec<_> = row
+            .kinds
+            .iter()
+            .map(|(g, v, k)| ((*g).to_owned(), (*v).to_owned(), (*k).to_owned()))
+            .collect();
         for kind in &kinds {
             by_kind.insert(kind.clone(), index);
         }
         let atomic = row.map_type == Some("atomic");
-        definitions.push(Definition { name: name.to_owned(), fields, kinds, atomic, unions: row.unions, numbers });
+        definitions.push(Definition {
+            name: name.to_owned(),
+            fields,
+            kinds,
+            atomic,
+            unions: row.unions,
+            numbers,
+        });
     }
     Schema { definitions, by_name, by_kind }
 }
@@ -105,7 +118,9 @@ fn parse_type(text: &str, by_name: &BTreeMap<String, usize>) -> Type {
         return Type::Map(Box::new(parse_type(value, by_name)));
     }
     if let Some(name) = text.strip_prefix('#') {
-        return Type::Object(DefinitionId(*by_name.get(name).expect("the xtask writes every referenced definition")));
+        return Type::Object(DefinitionId(
+            *by_name.get(name).expect("the xtask writes every referenced definition"),
+        ));
     }
     match text {
         "string" => Type::String,
@@ -130,7 +145,9 @@ fn insert_number(numbers: &mut BTreeMap<u32, Number>, path: &[u32], field: usize
             numbers.insert(*last, Number::Field(field));
         }
         [first, rest @ ..] => {
-            if let Number::Flattened(inner) = numbers.entry(*first).or_insert_with(|| Number::Flattened(BTreeMap::new())) {
+            if let Number::Flattened(inner) =
+                numbers.entry(*first).or_insert_with(|| Number::Flattened(BTreeMap::new()))
+            {
                 insert_number(inner, rest, field);
             }
         }

@@ -6,8 +6,7 @@
 pub(crate) mod descriptions;
 mod load;
 
-use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use piecework_json::Value;
 
@@ -196,11 +195,21 @@ mod tests {
     /// Rows of the table in spec/api.md 6.9.
     const STRATEGIES: &[Row] = &[
         ("io.k8s.api.core.v1.PodSpec", "containers", Some("name"), Some(&["name"])),
-        ("io.k8s.api.core.v1.Container", "ports", Some("containerPort"), Some(&["containerPort", "protocol"])),
+        (
+            "io.k8s.api.core.v1.Container",
+            "ports",
+            Some("containerPort"),
+            Some(&["containerPort", "protocol"]),
+        ),
         ("io.k8s.api.core.v1.Container", "volumeMounts", Some("mountPath"), Some(&["mountPath"])),
         ("io.k8s.api.core.v1.PodSpec", "volumes", Some("name"), Some(&["name"])),
         ("io.k8s.api.batch.v1.JobStatus", "conditions", Some("type"), None),
-        ("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta", "ownerReferences", Some("uid"), Some(&["uid"])),
+        (
+            "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta",
+            "ownerReferences",
+            Some("uid"),
+            Some(&["uid"]),
+        ),
         ("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta", "finalizers", None, None),
     ];
 
@@ -216,14 +225,22 @@ mod tests {
                 other => panic!("{name}.{}: {other:?}", field.name),
             }
         }
-        assert!(definition("io.k8s.api.core.v1.PodSpec").unwrap().field("volumes").unwrap().patch.retain_keys);
+        assert!(
+            definition("io.k8s.api.core.v1.PodSpec")
+                .unwrap()
+                .field("volumes")
+                .unwrap()
+                .patch
+                .retain_keys
+        );
         assert!(definition("io.k8s.api.core.v1.ObjectReference").unwrap().atomic);
     }
 
     #[test]
     fn every_registered_kind_has_definition() {
         for kind in crate::kinds::kinds() {
-            let found = by_kind(&kind.api_version(), kind.kind).unwrap_or_else(|| panic!("no definition for {}", kind.kind));
+            let found = by_kind(&kind.api_version(), kind.kind)
+                .unwrap_or_else(|| panic!("no definition for {}", kind.kind));
             assert_eq!(found.name, kind.definition);
         }
         assert_eq!(by_kind("v1", "DeleteOptions").unwrap().short_name(), "DeleteOptions");
@@ -232,7 +249,9 @@ mod tests {
 
     #[test]
     fn distinguishes_explicit_from_omitted_zeros() {
-        let zero = |name: &str, field: &str| definition(name).unwrap().field(field).unwrap().zero_is_absent;
+        let zero = |name: &str, field: &str| {
+            definition(name).unwrap().field(field).unwrap().zero_is_absent
+        };
         assert!(!zero("io.k8s.api.batch.v1.JobSpec", "backoffLimit"));
         assert!(!zero("io.k8s.api.batch.v1.JobSpec", "suspend"));
         assert!(zero("io.k8s.api.batch.v1.JobStatus", "active"));

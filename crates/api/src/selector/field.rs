@@ -23,15 +23,23 @@ impl FieldSelector {
             if term.is_empty() {
                 continue;
             }
-            let malformed = || Status::bad_request(format!("invalid selector: '{text}'; can't understand '{term}'"));
+            let malformed = || {
+                Status::bad_request(format!(
+                    "invalid selector: '{text}'; can't understand '{term}'"
+                ))
+            };
             let (label, equals, value) = split_term(term).ok_or_else(malformed)?;
-            let value = unescape(value).map_err(|error| Status::bad_request(format!("invalid field selector: {error}")))?;
+            let value = unescape(value)
+                .map_err(|error| Status::bad_request(format!("invalid field selector: {error}")))?;
             let label = label.trim();
             if pointer(kind, label).is_none() {
                 return Err(Status::bad_request(if kind.strategy.names_kind_in_selector_errors {
                     format!("field label \"{label}\" not supported for {}", kind.kind)
                 } else if kind.field_labels.is_empty() {
-                    format!("\"{label}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
+                    format!(
+                        "\"{label}\" is not a known field selector: only \"metadata.name\", \
+                         \"metadata.namespace\""
+                    )
                 } else {
                     format!("field label not supported: {label}")
                 }));
@@ -44,7 +52,9 @@ impl FieldSelector {
     /// Returns true if the object satisfies every term. Absent fields compare as `""`, `false` or
     /// `0`, as upstream.
     pub fn matches(&self, kind: &Kind, object: &Value) -> bool {
-        self.terms.iter().all(|(label, equals, value)| field_equals(kind, object, label, value) == *equals)
+        self.terms
+            .iter()
+            .all(|(label, equals, value)| field_equals(kind, object, label, value) == *equals)
     }
 
     /// Returns the JSON pointers that [`FieldSelector::matches`] reads, except the fallback for an
@@ -60,7 +70,10 @@ impl FieldSelector {
 
     /// Returns the value of a `metadata.name=` term, as used by single-object lists and watches.
     pub fn name(&self) -> Option<&str> {
-        self.terms.iter().find(|(label, equals, _)| label == "metadata.name" && *equals).map(|(_, _, value)| value.as_str())
+        self.terms
+            .iter()
+            .find(|(label, equals, _)| label == "metadata.name" && *equals)
+            .map(|(_, _, value)| value.as_str())
     }
 
     /// Returns true if the selector matches every object.
@@ -73,14 +86,18 @@ fn pointer(kind: &Kind, label: &str) -> Option<&'static str> {
     match label {
         "metadata.name" => Some("/metadata/name"),
         "metadata.namespace" => Some("/metadata/namespace"),
-        label => kind.field_labels.iter().find(|(name, _)| *name == label).map(|(_, pointer)| *pointer),
+        label => {
+            kind.field_labels.iter().find(|(name, _)| *name == label).map(|(_, pointer)| *pointer)
+        }
     }
 }
 
 fn field_equals(kind: &Kind, object: &Value, label: &str, expected: &str) -> bool {
     // This runs for every change and every node's watch. Registry pointers have no escapes or
     // indices, so a plain split is enough.
-    let lookup = |pointer: &str| pointer.split('/').skip(1).try_fold(object, |value, field| value.get(field));
+    let lookup = |pointer: &str| {
+        pointer.split('/').skip(1).try_fold(object, |value, field| value.get(field))
+    };
     let actual = pointer(kind, label).and_then(lookup).unwrap_or(&Value::Null);
     match actual {
         Value::String(text) if !text.is_empty() => text == expected,
@@ -139,9 +156,16 @@ fn unescape(value: &str) -> Result<String, String> {
         match character {
             '\\' => match characters.next() {
                 Some(escaped @ ('\\' | ',' | '=')) => text.push(escaped),
-                other => return Err(format!("invalid escape sequence: \\{}", other.map(String::from).unwrap_or_default())),
+                other => {
+                    return Err(format!(
+                        "invalid escape sequence: \\{}",
+                        other.map(String::from).unwrap_or_default()
+                    ));
+                }
             },
-            ',' | '=' => return Err(format!("unescaped character in value: {}", u32::from(character))),
+            ',' | '=' => {
+                return Err(format!("unescaped character in value: {}", u32::from(character)));
+            }
             plain => text.push(plain),
         }
     }

@@ -2,11 +2,12 @@
 
 mod field;
 
+use std::fmt;
+
 pub use field::FieldSelector;
+use piecework_json::{Map, Value};
 
 use crate::{names, status::Status};
-use piecework_json::{Map, Value};
-use std::fmt;
 
 /// A conjunction of label requirements. An empty selector matches every object.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -52,7 +53,9 @@ impl LabelSelector {
     ///
     /// Returns a 400 status if the syntax, a key or a value is invalid.
     pub fn parse(text: &str) -> Result<Self, Status> {
-        parse_requirements(text).map(|requirements| LabelSelector { requirements }).map_err(Status::bad_request)
+        parse_requirements(text)
+            .map(|requirements| LabelSelector { requirements })
+            .map_err(Status::bad_request)
     }
 
     /// Converts the object form (`matchLabels`, `matchExpressions`). A null selector matches
@@ -71,8 +74,13 @@ impl LabelSelector {
             let mut pairs: Vec<_> = labels.iter().collect();
             pairs.sort_by_key(|(key, _)| key.as_str());
             for (key, value) in pairs {
-                let value = value.as_str().ok_or_else(|| SelectorError::NonStringValue { key: key.to_string() })?;
-                requirements.push(build_requirement(key, Operator::In, vec![value.to_owned()]).map_err(SelectorError::InvalidRequirement)?);
+                let value = value
+                    .as_str()
+                    .ok_or_else(|| SelectorError::NonStringValue { key: key.to_string() })?;
+                requirements.push(
+                    build_requirement(key, Operator::In, vec![value.to_owned()])
+                        .map_err(SelectorError::InvalidRequirement)?,
+                );
             }
         }
         for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
@@ -85,14 +93,19 @@ impl LabelSelector {
                 "DoesNotExist" => Operator::DoesNotExist,
                 other => return Err(SelectorError::UnknownOperator(other.to_owned())),
             };
-            requirements.push(build_requirement(key, operator, values).map_err(SelectorError::InvalidRequirement)?);
+            requirements.push(
+                build_requirement(key, operator, values)
+                    .map_err(SelectorError::InvalidRequirement)?,
+            );
         }
         Ok(LabelSelector { requirements })
     }
 
     /// Returns true if the labels satisfy every requirement. `None` is treated as an empty map.
     pub fn matches(&self, labels: Option<&Map>) -> bool {
-        self.requirements.iter().all(|r| r.matches(labels.and_then(|l| l.get(&r.key)).and_then(Value::as_str)))
+        self.requirements
+            .iter()
+            .all(|r| r.matches(labels.and_then(|l| l.get(&r.key)).and_then(Value::as_str)))
     }
 
     /// Returns true if the selector matches every object.
@@ -111,7 +124,9 @@ impl Requirement {
             Operator::NotIn => value.is_none_or(|v| self.values.iter().all(|w| w != v)),
             Operator::Exists => value.is_some(),
             Operator::DoesNotExist => value.is_none(),
-            Operator::GreaterThan => value.and_then(number).zip(limit()).is_some_and(|(v, l)| v > l),
+            Operator::GreaterThan => {
+                value.and_then(number).zip(limit()).is_some_and(|(v, l)| v > l)
+            }
             Operator::LessThan => value.and_then(number).zip(limit()).is_some_and(|(v, l)| v < l),
         }
     }
@@ -145,7 +160,11 @@ fn strings(list: &Value) -> Vec<String> {
 }
 
 /// Builds a requirement after validating its key and values.
-fn build_requirement(key: &str, operator: Operator, values: Vec<String>) -> Result<Requirement, String> {
+fn build_requirement(
+    key: &str,
+    operator: Operator,
+    values: Vec<String>,
+) -> Result<Requirement, String> {
     let mut errors = vec![];
     let messages = names::qualified_name(key);
     if !messages.is_empty() {
@@ -154,23 +173,41 @@ fn build_requirement(key: &str, operator: Operator, values: Vec<String>) -> Resu
     let all_values = || Value::from(values.clone());
     match operator {
         Operator::In | Operator::NotIn if values.is_empty() => {
-            errors.push("values: Invalid value: []: for 'in', 'notin' operators, values set can't be empty".to_owned());
+            errors.push(
+                "values: Invalid value: []: for 'in', 'notin' operators, values set can't be empty"
+                    .to_owned(),
+            );
         }
         Operator::Exists | Operator::DoesNotExist if !values.is_empty() => {
-            errors.push(format!("values: Invalid value: {}: values set must be empty for exists and does not exist", all_values()));
+            errors.push(format!(
+                "values: Invalid value: {}: values set must be empty for exists and does not exist",
+                all_values()
+            ));
         }
         Operator::GreaterThan | Operator::LessThan if values.len() != 1 => {
-            errors.push(format!("values: Invalid value: {}: for 'Gt', 'Lt' operators, exactly one value is required", all_values()));
+            errors.push(format!(
+                "values: Invalid value: {}: for 'Gt', 'Lt' operators, exactly one \
+                 value is required",
+                all_values()
+            ));
         }
         Operator::GreaterThan | Operator::LessThan if values[0].parse::<i64>().is_err() => {
-            errors.push(format!("values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the value must be an integer", values[0]));
+            errors.push(format!(
+                "values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the \
+                 value must be an integer",
+                values[0]
+            ));
         }
         _ => {}
     }
     for (index, value) in values.iter().enumerate() {
         let messages = names::label_value(value);
         if !messages.is_empty() && errors.len() < crate::status::MAX_REPORTED_ERRORS {
-            errors.push(format!("values[{index}][{}]: Invalid value: {value:?}: {}", crate::status::abbreviate(key), messages.join("; ")));
+            errors.push(format!(
+                "values[{index}][{}]: Invalid value: {value:?}: {}",
+                crate::status::abbreviate(key),
+                messages.join("; ")
+            ));
         }
     }
     match errors.as_slice() {
@@ -197,7 +234,11 @@ fn tokenize(text: &str) -> Vec<Token<'_>> {
             rest.find(|c: char| c.is_whitespace() || SYMBOLS.contains(c)).unwrap_or(rest.len())
         };
         let (token, after) = rest.split_at(length);
-        list.push(if SYMBOLS.contains(first) { Token::Symbol(token) } else { Token::Identifier(token) });
+        list.push(if SYMBOLS.contains(first) {
+            Token::Symbol(token)
+        } else {
+            Token::Identifier(token)
+        });
         rest = after.trim_start();
     }
     list
@@ -217,15 +258,31 @@ fn parse_requirements(text: &str) -> Result<Vec<Requirement>, String> {
     let mut position = 0;
     while position < tokens.len() {
         if !begins_requirement(&tokens, position) {
-            return Err(format!("found '{}', expected: !, identifier, or 'end of string'", literal(&tokens, position)));
+            return Err(format!(
+                "found '{}', expected: !, identifier, or 'end of string'",
+                literal(&tokens, position)
+            ));
         }
-        let (requirement, next) = parse_requirement(&tokens, position).map_err(|error| format!("unable to parse requirement: {error}"))?;
+        let (requirement, next) = parse_requirement(&tokens, position)
+            .map_err(|error| format!("unable to parse requirement: {error}"))?;
         requirements.push(requirement);
         match tokens.get(next) {
             None => break,
-            Some(Token::Symbol(",")) if begins_requirement(&tokens, next + 1) => position = next + 1,
-            Some(Token::Symbol(",")) => return Err(format!("found '{}', expected: identifier after ','", literal(&tokens, next + 1))),
-            Some(_) => return Err(format!("found '{}', expected: ',' or 'end of string'", literal(&tokens, next))),
+            Some(Token::Symbol(",")) if begins_requirement(&tokens, next + 1) => {
+                position = next + 1
+            }
+            Some(Token::Symbol(",")) => {
+                return Err(format!(
+                    "found '{}', expected: identifier after ','",
+                    literal(&tokens, next + 1)
+                ));
+            }
+            Some(_) => {
+                return Err(format!(
+                    "found '{}', expected: ',' or 'end of string'",
+                    literal(&tokens, next)
+                ));
+            }
         }
     }
     Ok(requirements)
@@ -236,7 +293,10 @@ fn begins_requirement(tokens: &[Token<'_>], position: usize) -> bool {
 }
 
 /// Parses the requirement at `position` and returns it with the next token's position.
-fn parse_requirement(tokens: &[Token<'_>], position: usize) -> Result<(Requirement, usize), String> {
+fn parse_requirement(
+    tokens: &[Token<'_>],
+    position: usize,
+) -> Result<(Requirement, usize), String> {
     let negated = tokens[position] == Token::Symbol("!");
     let position = if negated { position + 1 } else { position };
     let Some(Token::Identifier(key)) = tokens.get(position) else {
@@ -251,12 +311,19 @@ fn parse_requirement(tokens: &[Token<'_>], position: usize) -> Result<(Requireme
         return Ok((build_requirement(key, Operator::DoesNotExist, vec![])?, position + 1));
     }
     match tokens.get(position + 1) {
-        None | Some(Token::Symbol(",")) => Ok((build_requirement(key, Operator::Exists, vec![])?, position + 1)),
+        None | Some(Token::Symbol(",")) => {
+            Ok((build_requirement(key, Operator::Exists, vec![])?, position + 1))
+        }
         Some(Token::Symbol(symbol @ ("=" | "==" | "!=" | ">" | "<"))) => {
             let (value, next) = match tokens.get(position + 2) {
                 Some(Token::Identifier(word)) => (*word, position + 3),
                 None | Some(Token::Symbol(",")) => ("", position + 2),
-                Some(_) => return Err(format!("found '{}', expected: identifier", literal(tokens, position + 2))),
+                Some(_) => {
+                    return Err(format!(
+                        "found '{}', expected: identifier",
+                        literal(tokens, position + 2)
+                    ));
+                }
             };
             let operator = match *symbol {
                 "!=" => Operator::NotIn,
@@ -271,7 +338,10 @@ fn parse_requirement(tokens: &[Token<'_>], position: usize) -> Result<(Requireme
             let (values, next) = parse_set(tokens, position + 2)?;
             Ok((build_requirement(key, operator, values)?, next))
         }
-        Some(_) => Err(format!("found '{}', expected: in, notin, =, ==, !=, gt, lt", literal(tokens, position + 1))),
+        Some(_) => Err(format!(
+            "found '{}', expected: in, notin, =, ==, !=, gt, lt",
+            literal(tokens, position + 1)
+        )),
     }
 }
 
@@ -284,7 +354,10 @@ fn parse_set(tokens: &[Token<'_>], position: usize) -> Result<(Vec<String>, usiz
     let mut current: Option<&str> = None;
     let mut position = position + 1;
     if !matches!(tokens.get(position), Some(Token::Identifier(_) | Token::Symbol("," | ")"))) {
-        return Err(format!("found '{}', expected: ',', ')' or identifier", literal(tokens, position)));
+        return Err(format!(
+            "found '{}', expected: ',', ')' or identifier",
+            literal(tokens, position)
+        ));
     }
     loop {
         match tokens.get(position) {
@@ -296,8 +369,15 @@ fn parse_set(tokens: &[Token<'_>], position: usize) -> Result<(Vec<String>, usiz
                 values.dedup();
                 return Ok((values, position + 1));
             }
-            _ if current.is_some() => return Err(format!("found '{}', expected: ',' or ')'", literal(tokens, position))),
-            _ => return Err(format!("found '{}', expected: ',', or identifier", literal(tokens, position))),
+            _ if current.is_some() => {
+                return Err(format!("found '{}', expected: ',' or ')'", literal(tokens, position)));
+            }
+            _ => {
+                return Err(format!(
+                    "found '{}', expected: ',', or identifier",
+                    literal(tokens, position)
+                ));
+            }
         }
         position += 1;
     }

@@ -1,10 +1,11 @@
 //! Tests for label and field selectors.
 #![allow(clippy::unwrap_used)]
 
-use super::*;
-use crate::kinds::by_kind;
 use piecework_json::json;
 use proptest::prelude::*;
+
+use super::*;
+use crate::kinds::by_kind;
 
 #[test]
 fn label_selectors_match() {
@@ -40,7 +41,11 @@ fn label_selectors_match() {
     ] {
         let selector = LabelSelector::parse(text).unwrap();
         assert_eq!(selector.matches(labels.as_object()), expected, "{text}");
-        assert_eq!(LabelSelector::parse(&selector.to_string()).unwrap(), selector, "{text} printed");
+        assert_eq!(
+            LabelSelector::parse(&selector.to_string()).unwrap(),
+            selector,
+            "{text} printed"
+        );
     }
     assert!(LabelSelector::parse("!x").unwrap().matches(None));
 }
@@ -80,12 +85,17 @@ fn parse_errors_match_upstream() {
         ("!", "unable to parse requirement: found '', expected: identifier"),
         ("a in b", "unable to parse requirement: found 'b' expected: '('"),
         ("a in (b", "unable to parse requirement: found '', expected: ',' or ')'"),
-        ("a>x", "unable to parse requirement: values[0]: Invalid value: \"x\": for 'Gt', 'Lt' operators, the value must be an integer"),
+        (
+            "a>x",
+            "unable to parse requirement: values[0]: Invalid value: \"x\": for 'Gt', 'Lt' \
+             operators, the value must be an integer",
+        ),
         (
             "a/=b",
-            "unable to parse requirement: <nil>: Invalid value: \"a/\": name part must be non-empty; name part must consist of alphanumeric \
-             characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', \
-             regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')",
+            "unable to parse requirement: <nil>: Invalid value: \"a/\": name part must be \
+             non-empty; name part must consist of alphanumeric characters, '-', '_' or '.', and \
+             must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or \
+             '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')",
         ),
     ] {
         assert_eq!(LabelSelector::parse(text).unwrap_err().message, message);
@@ -103,11 +113,21 @@ fn object_form() {
         (json!({"matchExpressions": [{"key": "b", "operator": "In", "values": ["2", "3"]}]}), true),
         (json!({"matchExpressions": [{"key": "b", "operator": "NotIn", "values": ["2"]}]}), false),
         (
-            json!({"matchLabels": {"a": "1"}, "matchExpressions": [{"key": "c", "operator": "DoesNotExist"}, {"key": "a", "operator": "Exists"}]}),
+            json!({
+                "matchLabels": {"a": "1"},
+                "matchExpressions": [
+                    {"key": "c", "operator": "DoesNotExist"},
+                    {"key": "a", "operator": "Exists"}
+                ],
+            }),
             true,
         ),
     ] {
-        assert_eq!(LabelSelector::from_object(&selector).unwrap().matches(labels.as_object()), expected, "{selector}");
+        assert_eq!(
+            LabelSelector::from_object(&selector).unwrap().matches(labels.as_object()),
+            expected,
+            "{selector}"
+        );
     }
     for selector in [
         json!({"matchExpressions": [{"key": "b", "operator": "In"}]}),
@@ -118,23 +138,38 @@ fn object_form() {
     ] {
         assert!(LabelSelector::from_object(&selector).is_err(), "{selector}");
     }
-    let both = json!({"matchLabels": {"z": "1", "a": "2"}, "matchExpressions": [{"key": "c", "operator": "In", "values": ["x", "y"]}]});
+    let both = json!({
+        "matchLabels": {"z": "1", "a": "2"},
+        "matchExpressions": [{"key": "c", "operator": "In", "values": ["x", "y"]}],
+    });
     assert_eq!(LabelSelector::from_object(&both).unwrap().to_string(), "a=2,z=1,c in (x,y)");
 }
 
 #[test]
 fn field_selectors_match() {
-    let pod = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "node-1"},
-                     "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd::1"}]}});
-    let event =
-        json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Job", "name": "a,b=c\\d"}, "reportingComponent": "job-controller"});
+    let pod = json!({
+        "metadata": {"name": "p", "namespace": "n"},
+        "spec": {"nodeName": "node-1"},
+        "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd::1"}]},
+    });
+    let event = json!({
+        "metadata": {"name": "e"},
+        "involvedObject": {"kind": "Job", "name": "a,b=c\\d"},
+        "reportingComponent": "job-controller",
+    });
     let job = json!({"metadata": {"name": "j"}});
     let rows: &[(&str, &str, &Value, &str, bool)] = &[
         ("v1", "Pod", &pod, "", true),
         ("v1", "Pod", &pod, "metadata.name=p", true),
         ("v1", "Pod", &pod, "metadata.name=p,metadata.namespace==n", true),
         ("v1", "Pod", &pod, "metadata.name!=p", false),
-        ("v1", "Pod", &pod, "spec.nodeName=node-1,status.phase!=Succeeded,status.phase!=Failed", true),
+        (
+            "v1",
+            "Pod",
+            &pod,
+            "spec.nodeName=node-1,status.phase!=Succeeded,status.phase!=Failed",
+            true,
+        ),
         ("v1", "Pod", &pod, "spec.host=node-1", true),
         ("v1", "Pod", &pod, "spec.hostNetwork=false", true),
         ("v1", "Pod", &pod, "status.podIPs=fd::1", true),
@@ -148,10 +183,17 @@ fn field_selectors_match() {
     ];
     for (api_version, kind, object, text, expected) in rows {
         let kind = by_kind(api_version, kind).unwrap();
-        assert_eq!(FieldSelector::parse(kind, text).unwrap().matches(kind, object), *expected, "{text}");
+        assert_eq!(
+            FieldSelector::parse(kind, text).unwrap().matches(kind, object),
+            *expected,
+            "{text}"
+        );
     }
     let pod_kind = by_kind("v1", "Pod").unwrap();
-    assert_eq!(FieldSelector::parse(pod_kind, "status.phase=x,metadata.name=q").unwrap().name(), Some("q"));
+    assert_eq!(
+        FieldSelector::parse(pod_kind, "status.phase=x,metadata.name=q").unwrap().name(),
+        Some("q")
+    );
     assert_eq!(FieldSelector::parse(pod_kind, "metadata.name!=q").unwrap().name(), None);
 }
 

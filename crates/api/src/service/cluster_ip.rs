@@ -1,7 +1,8 @@
 //! Cluster IP allocation for Services. The caller supplies the addresses in use and the randomness.
 
-use piecework_json::Value;
 use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use piecework_json::Value;
 
 /// First address of the Service range. `default/kubernetes` has the next one.
 pub const RANGE_START: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 0);
@@ -52,15 +53,20 @@ pub fn needs_allocation(service: &Value) -> bool {
 /// `None` if the range is full.
 pub fn find_free(used: &BTreeSet<Ipv4Addr>, random: u32) -> Option<Ipv4Addr> {
     let (first, last) = (STATIC_ADDRESSES, size() - 1);
-    let dynamic = (0..last - first).map(|step| first + (random.wrapping_add(step)) % (last - first));
-    dynamic.chain(1..first).map(|offset| Ipv4Addr::from(u32::from(RANGE_START) + offset)).find(|address| !used.contains(address))
+    let dynamic =
+        (0..last - first).map(|step| first + (random.wrapping_add(step)) % (last - first));
+    dynamic
+        .chain(1..first)
+        .map(|offset| Ipv4Addr::from(u32::from(RANGE_START) + offset))
+        .find(|address| !used.contains(address))
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn allocates_unique_addresses_until_exhausted() {
@@ -70,9 +76,14 @@ mod tests {
             assert!(in_range(address) && used.insert(address), "{address}");
             assert!(u32::from(address) - u32::from(RANGE_START) >= STATIC_ADDRESSES);
         }
-        used.extend((STATIC_ADDRESSES..size() - 1).map(|offset| Ipv4Addr::from(u32::from(RANGE_START) + offset)));
+        used.extend(
+            (STATIC_ADDRESSES..size() - 1)
+                .map(|offset| Ipv4Addr::from(u32::from(RANGE_START) + offset)),
+        );
         assert_eq!(find_free(&used, 3), Some(api_server_address()), "the static band comes last");
-        used.extend((1..STATIC_ADDRESSES).map(|offset| Ipv4Addr::from(u32::from(RANGE_START) + offset)));
+        used.extend(
+            (1..STATIC_ADDRESSES).map(|offset| Ipv4Addr::from(u32::from(RANGE_START) + offset)),
+        );
         assert_eq!(find_free(&used, 3), None);
         for outside in ["10.96.0.0", "10.96.255.255", "10.97.0.1", "10.95.255.255"] {
             assert!(!in_range(outside.parse().unwrap()), "{outside}");
@@ -89,7 +100,8 @@ mod tests {
         ] {
             assert_eq!(needs_allocation(&json!({"spec": spec})), expected, "{spec}");
         }
-        let services = [json!({"spec": {"clusterIP": "10.96.0.9"}}), json!({"spec": {"clusterIP": "None"}})];
+        let services =
+            [json!({"spec": {"clusterIP": "10.96.0.9"}}), json!({"spec": {"clusterIP": "None"}})];
         assert_eq!(in_use(services.iter()), BTreeSet::from(["10.96.0.9".parse().unwrap()]));
     }
 }

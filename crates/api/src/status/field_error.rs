@@ -65,25 +65,48 @@ pub struct FieldError {
 }
 
 impl FieldError {
-    pub(super) fn new(kind: FieldErrorKind, path: impl Into<String>, value: Option<Value>, detail: impl Into<String>) -> Self {
+    pub(super) fn new(
+        kind: FieldErrorKind,
+        path: impl Into<String>,
+        value: Option<Value>,
+        detail: impl Into<String>,
+    ) -> Self {
         let render = |value: Value| match value {
             Value::String(text) => Value::from(&*abbreviate(&text)).to_string(),
             other => other.to_string(),
         };
-        FieldError { kind, path: abbreviate(&path.into()).into_owned(), value: value.map(render), detail: detail.into() }
+        FieldError {
+            kind,
+            path: abbreviate(&path.into()).into_owned(),
+            value: value.map(render),
+            detail: detail.into(),
+        }
     }
     /// Reports a missing value. `detail` may be empty.
     pub fn required(path: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorKind::Required, path, None, detail)
     }
     /// Reports an invalid value.
-    pub fn invalid(path: impl Into<String>, value: impl Into<Value>, detail: impl Into<String>) -> Self {
+    pub fn invalid(
+        path: impl Into<String>,
+        value: impl Into<Value>,
+        detail: impl Into<String>,
+    ) -> Self {
         Self::new(FieldErrorKind::Invalid, path, Some(value.into()), detail)
     }
     /// Reports a value that is not in `supported`.
-    pub fn not_supported(path: impl Into<String>, value: impl Into<Value>, supported: &[&str]) -> Self {
+    pub fn not_supported(
+        path: impl Into<String>,
+        value: impl Into<Value>,
+        supported: &[&str],
+    ) -> Self {
         let list: Vec<String> = supported.iter().map(|s| format!("\"{s}\"")).collect();
-        Self::new(FieldErrorKind::NotSupported, path, Some(value.into()), format!("supported values: {}", list.join(", ")))
+        Self::new(
+            FieldErrorKind::NotSupported,
+            path,
+            Some(value.into()),
+            format!("supported values: {}", list.join(", ")),
+        )
     }
     /// Reports a duplicate value.
     pub fn duplicate(path: impl Into<String>, value: impl Into<Value>) -> Self {
@@ -100,12 +123,22 @@ impl FieldError {
     /// Reports a string longer than `limit` bytes, without echoing it.
     pub fn too_long(path: impl Into<String>, limit: usize) -> Self {
         let bytes = if limit == 1 { "byte" } else { "bytes" };
-        Self::new(FieldErrorKind::TooLong, path, None, format!("may not be more than {limit} {bytes}"))
+        Self::new(
+            FieldErrorKind::TooLong,
+            path,
+            None,
+            format!("may not be more than {limit} {bytes}"),
+        )
     }
     /// Reports a list with more than `limit` items.
     pub fn too_many(path: impl Into<String>, actual: usize, limit: usize) -> Self {
         let items = if limit == 1 { "item" } else { "items" };
-        Self::new(FieldErrorKind::TooMany, path, Some(Value::from(actual)), format!("must have at most {limit} {items}"))
+        Self::new(
+            FieldErrorKind::TooMany,
+            path,
+            Some(Value::from(actual)),
+            format!("must have at most {limit} {items}"),
+        )
     }
     /// Reports a check that could not be performed.
     pub fn internal(path: impl Into<String>, detail: impl Into<String>) -> Self {
@@ -136,7 +169,11 @@ impl FieldError {
     }
     /// Converts the error to a Status cause.
     pub fn cause(&self) -> Cause {
-        Cause { reason: self.kind.cause_reason().into(), message: self.body(), field: self.path.clone() }
+        Cause {
+            reason: self.kind.cause_reason().into(),
+            message: self.body(),
+            field: self.path.clone(),
+        }
     }
 }
 
@@ -144,9 +181,13 @@ impl FieldError {
 /// them.
 pub(crate) fn format_ordered(value: &Value, names: &[&str]) -> String {
     match value {
-        Value::Array(items) => format!("[{}]", items.iter().map(|item| format_ordered(item, names)).collect::<Vec<_>>().join(",")),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(|item| format_ordered(item, names)).collect::<Vec<_>>().join(",")
+        ),
         Value::Object(fields) => {
-            let present = names.iter().filter_map(|name| Some((*name, fields.get(name)?.to_string())));
+            let present =
+                names.iter().filter_map(|name| Some((*name, fields.get(name)?.to_string())));
             format_struct(&present.collect::<Vec<_>>())
         }
         other => other.to_string(),
@@ -155,7 +196,8 @@ pub(crate) fn format_ordered(value: &Value, names: &[&str]) -> String {
 
 /// Formats a JSON object from ordered, already serialized fields.
 pub(crate) fn format_struct(fields: &[(&str, String)]) -> String {
-    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
+    let fields: Vec<String> =
+        fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
     format!("{{{}}}", fields.join(","))
 }
 

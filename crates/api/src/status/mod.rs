@@ -2,13 +2,14 @@
 
 mod field_error;
 
+use std::{borrow::Cow, collections::BTreeSet, fmt};
+
 pub(crate) use field_error::format_struct;
 pub use field_error::{FieldError, FieldErrorKind};
-
-use crate::kind::Kind;
 use piecework_json::Value;
 use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, collections::BTreeSet, fmt};
+
+use crate::kind::Kind;
 
 /// Maximum number of validation errors reported per object.
 pub const MAX_REPORTED_ERRORS: usize = 1000;
@@ -19,7 +20,11 @@ pub const MAX_ECHOED_BYTES: usize = 512;
 
 /// Truncates request data for use in a message.
 pub(crate) fn abbreviate(text: &str) -> Cow<'_, str> {
-    if text.len() <= MAX_ECHOED_BYTES { text.into() } else { format!("{}...", crate::text::truncate(text, MAX_ECHOED_BYTES)).into() }
+    if text.len() <= MAX_ECHOED_BYTES {
+        text.into()
+    } else {
+        format!("{}...", crate::text::truncate(text, MAX_ECHOED_BYTES)).into()
+    }
 }
 
 /// The body of every error and of some successes.
@@ -117,7 +122,8 @@ impl Status {
     /// Creates the response to a completed DELETE. kubectl uses `details.uid` to distinguish a
     /// recreated object from the deleted one.
     pub fn success(kind: &Kind, name: &str, uid: &str) -> Self {
-        Self::ok(plain_ok()).with_details(Details { uid: uid.into(), ..resource_details(kind, name) })
+        Self::ok(plain_ok())
+            .with_details(Details { uid: uid.into(), ..resource_details(kind, name) })
     }
     fn with_details(mut self, details: Details) -> Self {
         self.details = Some(details);
@@ -138,7 +144,9 @@ impl Status {
     /// Creates a 403 for a create in a terminating namespace. Controllers recognize its cause and
     /// stop retrying (spec/jobs.md 7.3).
     pub fn namespace_terminating(kind: &Kind, name: &str, namespace: &str) -> Self {
-        let detail = format!("unable to create new content in namespace {namespace} because it is being terminated");
+        let detail = format!(
+            "unable to create new content in namespace {namespace} because it is being terminated"
+        );
         let cause = Cause {
             reason: "NamespaceTerminating".into(),
             message: format!("namespace {namespace} is being terminated"),
@@ -148,49 +156,87 @@ impl Status {
     }
     /// Creates a 403 for a non-resource path.
     pub fn forbidden_path(user: &str, verb: &str, path: &str) -> Self {
-        Self::failure(403, "Forbidden", format!("forbidden: User \"{user}\" cannot {verb} path \"{path}\""))
-            .with_details(Details::default())
+        Self::failure(
+            403,
+            "Forbidden",
+            format!("forbidden: User \"{user}\" cannot {verb} path \"{path}\""),
+        )
+        .with_details(Details::default())
     }
     /// Creates a 404 for a missing object.
     pub fn not_found(kind: &Kind, name: &str) -> Self {
-        Self::failure(404, "NotFound", format!("{} \"{name}\" not found", kind.qualified_resource()))
-            .with_details(resource_details(kind, name))
+        Self::failure(
+            404,
+            "NotFound",
+            format!("{} \"{name}\" not found", kind.qualified_resource()),
+        )
+        .with_details(resource_details(kind, name))
     }
     /// Creates a 405 for an unsupported verb.
     pub fn method_not_allowed(verb: &str, kind: &Kind) -> Self {
-        let message = format!("{verb} is not supported on resources of kind \"{}\"", kind.qualified_resource());
+        let message = format!(
+            "{verb} is not supported on resources of kind \"{}\"",
+            kind.qualified_resource()
+        );
         Self::failure(405, "MethodNotAllowed", message).with_details(resource_details(kind, ""))
     }
     /// Creates a 406 listing the available media types.
     pub fn not_acceptable(accepted: &[&str]) -> Self {
-        Self::failure(406, "NotAcceptable", format!("only the following media types are accepted: {}", accepted.join(", ")))
+        Self::failure(
+            406,
+            "NotAcceptable",
+            format!("only the following media types are accepted: {}", accepted.join(", ")),
+        )
     }
     /// Creates a 409 for a name that is already in use.
     pub fn already_exists(kind: &Kind, name: &str) -> Self {
-        Self::failure(409, "AlreadyExists", format!("{} \"{name}\" already exists", kind.qualified_resource()))
-            .with_details(resource_details(kind, name))
+        Self::failure(
+            409,
+            "AlreadyExists",
+            format!("{} \"{name}\" already exists", kind.qualified_resource()),
+        )
+        .with_details(resource_details(kind, name))
     }
     /// Creates a retryable 409 for when every generated name was taken.
     pub fn generated_name_conflict(kind: &Kind, name: &str) -> Self {
         let mut status = Self::already_exists(kind, name);
-        status.message.push_str(", the server was not able to generate a unique name for the object");
-        status.with_details(Details { retry_after_seconds: Some(1), ..resource_details(kind, name) })
+        status
+            .message
+            .push_str(", the server was not able to generate a unique name for the object");
+        status
+            .with_details(Details { retry_after_seconds: Some(1), ..resource_details(kind, name) })
     }
     /// Creates a 409 for a failed delete precondition. Upstream names the kind here instead of the
     /// resource.
     pub fn precondition_failed(kind: &Kind, name: &str, detail: &str) -> Self {
-        let qualified = if kind.group.is_empty() { kind.kind.to_owned() } else { format!("{}.{}", kind.kind, kind.group) };
-        Self::failure(409, "Conflict", format!("Operation cannot be fulfilled on {qualified} \"{name}\": {detail}"))
-            .with_details(Details { kind: kind.kind.into(), ..resource_details(kind, name) })
+        let qualified = if kind.group.is_empty() {
+            kind.kind.to_owned()
+        } else {
+            format!("{}.{}", kind.kind, kind.group)
+        };
+        Self::failure(
+            409,
+            "Conflict",
+            format!("Operation cannot be fulfilled on {qualified} \"{name}\": {detail}"),
+        )
+        .with_details(Details { kind: kind.kind.into(), ..resource_details(kind, name) })
     }
     /// Creates a 409 for a conflicting update or delete.
     pub fn conflict(kind: &Kind, name: &str, detail: &str) -> Self {
-        let message = format!("Operation cannot be fulfilled on {} \"{name}\": {detail}", kind.qualified_resource());
+        let message = format!(
+            "Operation cannot be fulfilled on {} \"{name}\": {detail}",
+            kind.qualified_resource()
+        );
         Self::failure(409, "Conflict", message).with_details(resource_details(kind, name))
     }
     /// Creates a 409 for a stale `resourceVersion`.
     pub fn object_modified(kind: &Kind, name: &str) -> Self {
-        Self::conflict(kind, name, "the object has been modified; please apply your changes to the latest version and try again")
+        Self::conflict(
+            kind,
+            name,
+            "the object has been modified; please apply your changes to the latest version and \
+             try again",
+        )
     }
     /// Creates a 410 for a list or watch at a compacted revision.
     pub fn expired(message: impl Into<String>) -> Self {
@@ -198,7 +244,11 @@ impl Status {
     }
     /// Creates a 413 for an oversized request body.
     pub fn too_large(limit_bytes: usize) -> Self {
-        Self::failure(413, "RequestEntityTooLarge", format!("Request entity too large: limit is {limit_bytes}"))
+        Self::failure(
+            413,
+            "RequestEntityTooLarge",
+            format!("Request entity too large: limit is {limit_bytes}"),
+        )
     }
     /// Creates a 415 listing the accepted media types.
     pub fn unsupported_media_type(accepted: &[&str]) -> Self {
@@ -206,7 +256,10 @@ impl Status {
         Self::failure(
             415,
             "UnsupportedMediaType",
-            format!("the body of the request was in an unknown format - accepted media types include: {list}"),
+            format!(
+                "the body of the request was in an unknown format - accepted media types include: \
+                 {list}"
+            ),
         )
     }
     /// Creates a 422 with one cause per error. Several errors are shown as `[e1, e2]`.
@@ -216,13 +269,30 @@ impl Status {
     /// Creates a 422 for an update that lacks a required `resourceVersion`. Upstream names the
     /// resource here and prints the missing version as `0x0` (spec/api.md 6.2).
     pub fn version_required(kind: &Kind, name: &str) -> Self {
-        let missing = FieldError::new(FieldErrorKind::Invalid, "metadata.resourceVersion", None, "0x0: must be specified for an update");
+        let missing = FieldError::new(
+            FieldErrorKind::Invalid,
+            "metadata.resourceVersion",
+            None,
+            "0x0: must be specified for an update",
+        );
         Self::invalid_for_kind(kind.group, kind.plural, name, vec![missing])
     }
     /// Creates a 422 for request options such as `ListOptions` or `DeleteOptions`.
     pub fn invalid_options(kind_name: &str, errors: Vec<FieldError>) -> Self {
-        const META_KINDS: &[&str] = &["ListOptions", "GetOptions", "DeleteOptions", "CreateOptions", "UpdateOptions", "PatchOptions"];
-        Self::invalid_for_kind(if META_KINDS.contains(&kind_name) { "meta.k8s.io" } else { "" }, kind_name, "", errors)
+        const META_KINDS: &[&str] = &[
+            "ListOptions",
+            "GetOptions",
+            "DeleteOptions",
+            "CreateOptions",
+            "UpdateOptions",
+            "PatchOptions",
+        ];
+        Self::invalid_for_kind(
+            if META_KINDS.contains(&kind_name) { "meta.k8s.io" } else { "" },
+            kind_name,
+            "",
+            errors,
+        )
     }
     /// Creates a 422 for an unregistered kind, including per-object options such as
     /// `PodLogOptions`.
@@ -247,18 +317,25 @@ impl Status {
     }
     /// Creates a 422 for a failed JSON patch operation (spec/api.md 6.8).
     pub fn patch_rejected(detail: impl Into<String>) -> Self {
-        Self::failure(422, "Invalid", "the server rejected our request due to an error in our request")
-            .with_cause(Cause::new("UnexpectedServerResponse", detail))
+        Self::failure(
+            422,
+            "Invalid",
+            "the server rejected our request due to an error in our request",
+        )
+        .with_cause(Cause::new("UnexpectedServerResponse", detail))
     }
     /// Creates a 429. The HTTP layer copies the delay to `Retry-After`.
     pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
-        Self::failure(429, "TooManyRequests", message)
-            .with_details(Details { retry_after_seconds: Some(retry_after_seconds), ..Details::default() })
+        Self::failure(429, "TooManyRequests", message).with_details(Details {
+            retry_after_seconds: Some(retry_after_seconds),
+            ..Details::default()
+        })
     }
     /// Creates a 500 for an internal error.
     pub fn internal(message: impl Into<String>) -> Self {
         let message = message.into();
-        Self::failure(500, "InternalError", format!("Internal error occurred: {message}")).with_cause(Cause::new("", message))
+        Self::failure(500, "InternalError", format!("Internal error occurred: {message}"))
+            .with_cause(Cause::new("", message))
     }
     /// Creates a 503 for a temporarily unavailable service.
     pub fn unavailable(message: impl Into<String>) -> Self {
@@ -268,11 +345,13 @@ impl Status {
     /// retry delay.
     pub fn timeout(message: impl Into<String>, cause: Option<Cause>) -> Self {
         let retry_after_seconds = cause.as_ref().map(|_| TOO_LARGE_VERSION_RETRY_SECONDS);
-        Self::failure(504, "Timeout", format!("Timeout: {}", message.into())).with_details(Details {
-            causes: cause.into_iter().collect(),
-            retry_after_seconds,
-            ..Details::default()
-        })
+        Self::failure(504, "Timeout", format!("Timeout: {}", message.into())).with_details(
+            Details {
+                causes: cause.into_iter().collect(),
+                retry_after_seconds,
+                ..Details::default()
+            },
+        )
     }
     /// Returns the cause for a `resourceVersion` that is ahead of the server.
     pub fn version_too_large_cause() -> Cause {
@@ -305,7 +384,12 @@ impl fmt::Display for Status {
 impl std::error::Error for Status {}
 
 fn resource_details(kind: &Kind, name: &str) -> Details {
-    Details { name: name.into(), group: kind.group.into(), kind: kind.plural.into(), ..Details::default() }
+    Details {
+        name: name.into(),
+        group: kind.group.into(),
+        kind: kind.plural.into(),
+        ..Details::default()
+    }
 }
 
 #[cfg(test)]

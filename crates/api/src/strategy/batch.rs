@@ -1,12 +1,16 @@
 //! Sets the server-owned fields of Jobs and CronJobs (spec/jobs.md 2.3, 2.4, 7.4).
 
-use super::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS, fill_conditions, labels_map, metadata_map, set_annotation, time};
+use jiff::Timestamp;
+use piecework_json::{Value, json};
+
+use super::{
+    CONTROLLER_UID_LABELS, JOB_NAME_LABELS, fill_conditions, labels_map, metadata_map,
+    set_annotation, time,
+};
 use crate::{
     cron::annotations::{DAYLIGHT_SAVING, DaylightSaving, SCHEDULE_CHANGED_AT},
     defaults, meta,
 };
-use jiff::Timestamp;
-use piecework_json::{Value, json};
 
 pub(crate) fn prepare_job(object: &mut Value, _now: Timestamp) {
     object["status"] = json!({});
@@ -52,13 +56,22 @@ pub(crate) fn prepare_cron_job(object: &mut Value, _now: Timestamp) {
     set_annotation(object, SCHEDULE_CHANGED_AT, None);
 }
 
-/// Records when a CronJob's schedule, time zone or daylight saving policy changes (spec/jobs.md 7.4).
+/// Records when a CronJob's schedule, time zone or daylight saving policy changes
+/// (spec/jobs.md 7.4).
 ///
 /// The time is stored with the edit itself, so it is exact even if no controller is running. Any
 /// other update keeps the stored value, whatever the client sends.
 pub(crate) fn record_schedule_change(new: &mut Value, old: &Value, now: Timestamp) {
-    let policy = |object: &Value| DaylightSaving::parse(object["metadata"]["annotations"][DAYLIGHT_SAVING].as_str());
-    let changed = ["schedule", "timeZone"].into_iter().any(|field| new["spec"][field] != old["spec"][field]) || policy(new) != policy(old);
-    let changed_at = if changed { Some(json!(time(now))) } else { old["metadata"]["annotations"].get(SCHEDULE_CHANGED_AT).cloned() };
+    let policy = |object: &Value| {
+        DaylightSaving::parse(object["metadata"]["annotations"][DAYLIGHT_SAVING].as_str())
+    };
+    let changed =
+        ["schedule", "timeZone"].into_iter().any(|field| new["spec"][field] != old["spec"][field])
+            || policy(new) != policy(old);
+    let changed_at = if changed {
+        Some(json!(time(now)))
+    } else {
+        old["metadata"]["annotations"].get(SCHEDULE_CHANGED_AT).cloned()
+    };
     set_annotation(new, SCHEDULE_CHANGED_AT, changed_at);
 }

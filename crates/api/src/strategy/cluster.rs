@@ -1,14 +1,18 @@
 //! Sets the server-owned fields of Namespaces and Events.
 
-use super::{NAMESPACE_FINALIZER, fill};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::{NAMESPACE_FINALIZER, fill};
 
 pub(crate) fn prepare_namespace(object: &mut Value, _now: Timestamp) {
     if !object["spec"].is_object() {
         object["spec"] = json!({});
     }
-    if !object["spec"]["finalizers"].as_array().is_some_and(|f| f.iter().any(|f| f == NAMESPACE_FINALIZER)) {
+    if !object["spec"]["finalizers"]
+        .as_array()
+        .is_some_and(|f| f.iter().any(|f| f == NAMESPACE_FINALIZER))
+    {
         let mut list = object["spec"]["finalizers"].as_array().cloned().unwrap_or_default();
         list.push(json!(NAMESPACE_FINALIZER));
         object["spec"]["finalizers"] = Value::Array(list);
@@ -19,7 +23,12 @@ pub(crate) fn prepare_namespace(object: &mut Value, _now: Timestamp) {
 /// Adds the fields that upstream always serializes, even when empty.
 pub(crate) fn fill_event_fields(event: &mut Value) {
     let defaults = json!({
-        "source": {}, "firstTimestamp": null, "lastTimestamp": null, "eventTime": null, "reportingComponent": "", "reportingInstance": "",
+        "source": {},
+        "firstTimestamp": null,
+        "lastTimestamp": null,
+        "eventTime": null,
+        "reportingComponent": "",
+        "reportingInstance": "",
     });
     fill(event, &defaults);
 }

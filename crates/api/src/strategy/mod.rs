@@ -14,19 +14,21 @@ pub(crate) mod service;
 pub(crate) mod storage;
 pub mod warnings;
 
-pub use crate::time::to_rfc3339 as time;
+use std::collections::BTreeSet;
 
-use crate::{defaults, kind::Kind, meta};
 use jiff::Timestamp;
 use piecework_json::{Map, Text, Value, json};
-use std::collections::BTreeSet;
+
+pub use crate::time::to_rfc3339 as time;
+use crate::{defaults, kind::Kind, meta};
 
 /// Seconds a Pod stays bound to a node that is not ready or unreachable (spec/jobs.md 9.7).
 pub const NODE_LOSS_TOLERATION_SECONDS: i64 = 300;
 /// Legacy and current labels that hold the name of a Pod's Job (spec/jobs.md 2.4).
 pub const JOB_NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 /// Legacy and current labels that hold the Job's UID. The generated selector uses the second.
-pub const CONTROLLER_UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
+pub const CONTROLLER_UID_LABELS: [&str; 2] =
+    ["controller-uid", "batch.kubernetes.io/controller-uid"];
 /// The finalizer of every Namespace's `spec.finalizers`.
 pub const NAMESPACE_FINALIZER: &str = "kubernetes";
 
@@ -67,8 +69,16 @@ pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> 
 /// and owner references. A Pod's owner references are kept so that node agents cannot change them.
 pub fn prepare_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_system_metadata(kind, new, old);
-    let is_preserved = |name: &&Text| !matches!(name.as_str(), "status" | "metadata" | "apiVersion" | "kind");
-    let fields: BTreeSet<Text> = old.as_object().into_iter().chain(new.as_object()).flat_map(Map::keys).filter(is_preserved).cloned().collect();
+    let is_preserved =
+        |name: &&Text| !matches!(name.as_str(), "status" | "metadata" | "apiVersion" | "kind");
+    let fields: BTreeSet<Text> = old
+        .as_object()
+        .into_iter()
+        .chain(new.as_object())
+        .flat_map(Map::keys)
+        .filter(is_preserved)
+        .cloned()
+        .collect();
     for field in fields {
         keep(new, old, &field);
     }
@@ -103,12 +113,18 @@ pub fn prepare_approval_update(kind: &Kind, new: &mut Value, old: &Value, now: T
 /// Fills in missing condition timestamps from the matching old condition, or else `now`.
 fn fill_condition_times(new: &mut Value, old: &Value, now: Timestamp) {
     let before = old["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    for condition in new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
-        let previous = before.iter().find(|existing| existing["type"] == condition["type"] && existing["status"] == condition["status"]);
+    for condition in
+        new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten()
+    {
+        let previous = before.iter().find(|existing| {
+            existing["type"] == condition["type"] && existing["status"] == condition["status"]
+        });
         for field in ["lastUpdateTime", "lastTransitionTime"] {
             if condition[field].is_null() {
-                condition[field] =
-                    previous.map(|existing| existing[field].clone()).filter(|time| !time.is_null()).unwrap_or_else(|| json!(time(now)));
+                condition[field] = previous
+                    .map(|existing| existing[field].clone())
+                    .filter(|time| !time.is_null())
+                    .unwrap_or_else(|| json!(time(now)));
             }
         }
     }
@@ -133,7 +149,10 @@ pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) -> Ve
 /// Prepares an update of a Namespace's `/finalize`, which may change `spec.finalizers` but not the
 /// status. An empty list is dropped.
 pub fn prepare_finalize(kind: &Kind, new: &mut Value, old: &Value) {
-    let finalizers = new["spec"].get("finalizers").filter(|list| list.as_array().is_some_and(|list| !list.is_empty())).cloned();
+    let finalizers = new["spec"]
+        .get("finalizers")
+        .filter(|list| list.as_array().is_some_and(|list| !list.is_empty()))
+        .cloned();
     keep_system_metadata(kind, new, old);
     keep(new, old, "status");
     if !new["spec"].is_object() {
@@ -156,7 +175,9 @@ pub(crate) fn keep_spec(new: &mut Value, old: &Value) {
 
 /// Restores condition fields that upstream always serializes, even as null, and that patches drop.
 fn fill_conditions(object: &mut Value, fields: &Value) {
-    for condition in object.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
+    for condition in
+        object.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten()
+    {
         fill(condition, fields);
     }
 }
@@ -219,7 +240,10 @@ fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
 fn set_annotation(object: &mut Value, name: &str, value: Option<Value>) {
     if value.is_some() || !object["metadata"]["annotations"][name].is_null() {
         replace(labels_map(metadata_map(object), "annotations"), name, value);
-        if object["metadata"]["annotations"].as_object().is_some_and(|remaining| remaining.is_empty()) {
+        if object["metadata"]["annotations"]
+            .as_object()
+            .is_some_and(|remaining| remaining.is_empty())
+        {
             metadata_map(object).remove("annotations");
         }
     }

@@ -4,13 +4,18 @@
 //! Explicit values are preserved. The API server adds anything that depends on other objects, such
 //! as the token volume.
 
-use super::{NODE_LOSS_TOLERATION_SECONDS, fill_conditions, label_keys, metadata_map, pod_status, replace, time};
-use crate::{defaults, quality_of_service::QualityOfService};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
+use super::{
+    NODE_LOSS_TOLERATION_SECONDS, fill_conditions, label_keys, metadata_map, pod_status, replace,
+    time,
+};
+use crate::{defaults, quality_of_service::QualityOfService};
+
 /// Taints of nodes that are not ready or unreachable.
-const NODE_LOSS_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+const NODE_LOSS_TAINTS: [&str; 2] =
+    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
 pub(crate) fn prepare_create(object: &mut Value, now: Timestamp) {
     apply_admission_defaults(object);
@@ -18,8 +23,14 @@ pub(crate) fn prepare_create(object: &mut Value, now: Timestamp) {
     let class = QualityOfService::from_spec(&object["spec"]).as_str();
     object["status"] = json!({"phase": "Pending", "qosClass": class});
     if object["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
-        object["status"]["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
-                    "message": "Scheduling is blocked due to non-empty scheduling gates", "lastProbeTime": null, "lastTransitionTime": time(now)}]);
+        object["status"]["conditions"] = json!([{
+            "type": "PodScheduled",
+            "status": "False",
+            "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
+            "lastProbeTime": null,
+            "lastTransitionTime": time(now),
+        }]);
     }
 }
 
@@ -49,20 +60,28 @@ fn apply_admission_defaults(pod: &mut Value) {
         spec["serviceAccountName"] = json!("default");
     }
     defaults::sync_service_account_alias(spec);
-    for (field, value) in [("priority", json!(0)), ("preemptionPolicy", json!("PreemptLowerPriority"))] {
+    for (field, value) in
+        [("priority", json!(0)), ("preemptionPolicy", json!("PreemptLowerPriority"))]
+    {
         if is_unset(spec, field) {
             spec[field] = value;
         }
     }
-    add_node_loss_tolerations(
-        spec,
-        |taint| json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": NODE_LOSS_TOLERATION_SECONDS}),
-    );
+    add_node_loss_tolerations(spec, |taint| {
+        json!({
+            "key": taint,
+            "operator": "Exists",
+            "effect": "NoExecute",
+            "tolerationSeconds": NODE_LOSS_TOLERATION_SECONDS,
+        })
+    });
 }
 
 /// Restores admission defaults that an update omits, so that omitting them is not a change.
 pub(crate) fn prepare_update(pod: &mut Value, old: &Value) {
-    let (Some(spec), old) = (pod.get_mut("spec").filter(|s| s.is_object()), &old["spec"]) else { return };
+    let (Some(spec), old) = (pod.get_mut("spec").filter(|s| s.is_object()), &old["spec"]) else {
+        return;
+    };
     if *spec == *old {
         return;
     }
@@ -72,7 +91,13 @@ pub(crate) fn prepare_update(pod: &mut Value, old: &Value) {
         }
     }
     let old_tolerations = old["tolerations"].as_array().map(Vec::as_slice).unwrap_or_default();
-    add_node_loss_tolerations(spec, |taint| old_tolerations.iter().find(|toleration| tolerates(toleration, taint)).cloned().unwrap_or(Value::Null));
+    add_node_loss_tolerations(spec, |taint| {
+        old_tolerations
+            .iter()
+            .find(|toleration| tolerates(toleration, taint))
+            .cloned()
+            .unwrap_or(Value::Null)
+    });
 }
 
 fn tolerates(toleration: &Value, taint: &str) -> bool {

@@ -10,11 +10,26 @@ pub(super) fn fill_missing(status: &mut Value) {
     sync_pod_ips(status);
     for list in ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"] {
         for container in status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            if ["image", "imageID", "ready", "restartCount", "state", "lastState"].iter().any(|field| container[*field].is_null()) {
-                fill(container, &json!({"image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {}, "lastState": {}}));
+            if ["image", "imageID", "ready", "restartCount", "state", "lastState"]
+                .iter()
+                .any(|field| container[*field].is_null())
+            {
+                fill(
+                    container,
+                    &json!({
+                        "image": "",
+                        "imageID": "",
+                        "ready": false,
+                        "restartCount": 0,
+                        "state": {},
+                        "lastState": {},
+                    }),
+                );
             }
             for state in ["state", "lastState"] {
-                if container[state]["terminated"].is_object() && container[state]["terminated"]["exitCode"].is_null() {
+                if container[state]["terminated"].is_object()
+                    && container[state]["terminated"]["exitCode"].is_null()
+                {
                     container[state]["terminated"]["exitCode"] = json!(0);
                 }
             }
@@ -39,7 +54,8 @@ mod tests {
     #[test]
     fn fills_omitted_fields() {
         let both = json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]});
-        let two_families = json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd::1"}]});
+        let two_families =
+            json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd::1"}]});
         let rows = [
             (json!({}), json!({})),
             (json!({"podIP": "10.0.0.1"}), both.clone()),
@@ -47,9 +63,24 @@ mod tests {
             (json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.2"}]}), both),
             (two_families.clone(), two_families),
             (
-                json!({"containerStatuses": [{"name": "c", "ready": true, "state": {"terminated": {}}}]}),
-                json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
-                    "state": {"terminated": {"exitCode": 0}}, "lastState": {}}]}),
+                json!({
+                    "containerStatuses": [{
+                        "name": "c",
+                        "ready": true,
+                        "state": {"terminated": {}},
+                    }],
+                }),
+                json!({
+                    "containerStatuses": [{
+                        "name": "c",
+                        "image": "",
+                        "imageID": "",
+                        "ready": true,
+                        "restartCount": 0,
+                        "state": {"terminated": {"exitCode": 0}},
+                        "lastState": {},
+                    }],
+                }),
             ),
         ];
         for (mut status, expected) in rows {

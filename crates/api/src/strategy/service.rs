@@ -3,11 +3,13 @@
 //! On a type change, unchanged fields that only the old type supports are dropped. Explicitly
 //! changed ones are left for validation. New allocations happen in admission.
 
-use super::replace;
-use crate::node_port;
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use piecework_json::{Value, json};
-use std::collections::BTreeMap;
+
+use super::replace;
+use crate::node_port;
 
 /// Type-specific fields that are dropped on a type change, with the types that support them.
 const TYPE_SPECIFIC_FIELDS: &[(&str, &[&str])] = &[
@@ -31,20 +33,31 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
     }
     // Keep or drop the health check node port.
     match (node_port::health_check_port(old), node_port::needs_health_check(new)) {
-        (Some(number), true) if node_port::health_check_port(new).is_none() => new["spec"]["healthCheckNodePort"] = json!(number),
+        (Some(number), true) if node_port::health_check_port(new).is_none() => {
+            new["spec"]["healthCheckNodePort"] = json!(number)
+        }
         (Some(number), false) if new["spec"]["healthCheckNodePort"] == number => {
-            new.get_mut("spec").and_then(Value::as_object_mut).into_iter().for_each(|spec| replace(spec, "healthCheckNodePort", None));
+            new.get_mut("spec")
+                .and_then(Value::as_object_mut)
+                .into_iter()
+                .for_each(|spec| replace(spec, "healthCheckNodePort", None));
         }
         _ => {}
     }
     for (field, types) in TYPE_SPECIFIC_FIELDS {
-        let supports = |service: &Value| service["spec"]["type"].as_str().is_some_and(|name| types.contains(&name));
-        let should_drop = supports(old) && !supports(new) && new["spec"][field] == old["spec"][field];
-        if let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut).filter(|_| should_drop) {
+        let supports = |service: &Value| {
+            service["spec"]["type"].as_str().is_some_and(|name| types.contains(&name))
+        };
+        let should_drop =
+            supports(old) && !supports(new) && new["spec"][field] == old["spec"][field];
+        if let Some(spec) =
+            new.get_mut("spec").and_then(Value::as_object_mut).filter(|_| should_drop)
+        {
             replace(spec, field, None);
         }
     }
-    if new["spec"]["type"] != "LoadBalancer" && !new["status"]["loadBalancer"]["ingress"].is_null() {
+    if new["spec"]["type"] != "LoadBalancer" && !new["status"]["loadBalancer"]["ingress"].is_null()
+    {
         new["status"]["loadBalancer"] = json!({});
     }
 }
@@ -52,7 +65,9 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
 /// Keeps the allocated address if the update omits it, as in `kubectl replace` with the original
 /// manifest.
 fn keep_address(new: &mut Value, old: &Value) {
-    let unset = |value: &Value| value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty);
+    let unset = |value: &Value| {
+        value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty)
+    };
     // Older clients update only `clusterIP`.
     if !unset(&new["spec"]["clusterIP"])
         && new["spec"]["clusterIP"] != old["spec"]["clusterIP"]
@@ -60,7 +75,10 @@ fn keep_address(new: &mut Value, old: &Value) {
     {
         new["spec"]["clusterIPs"] = json!([new["spec"]["clusterIP"].clone()]);
     }
-    if !unset(&new["spec"]["clusterIP"]) || unset(&old["spec"]["clusterIP"]) || new["spec"]["type"] == "ExternalName" {
+    if !unset(&new["spec"]["clusterIP"])
+        || unset(&old["spec"]["clusterIP"])
+        || new["spec"]["type"] == "ExternalName"
+    {
         return;
     }
     for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
@@ -71,15 +89,24 @@ fn keep_address(new: &mut Value, old: &Value) {
 }
 
 fn ports(service: &mut Value) -> impl Iterator<Item = &mut Value> {
-    service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten().filter(|port| port.is_object())
+    service
+        .pointer_mut("/spec/ports")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter(|port| port.is_object())
 }
 
 /// Keeps omitted node ports, matched by port name, unless another port now requests the number.
 fn keep_node_ports(new: &mut Value, old: &Value) {
     let mut used = node_port::in_use([&*new]);
     let name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
-    let old_ports: BTreeMap<String, i64> =
-        old["spec"]["ports"].as_array().into_iter().flatten().filter_map(|port| Some((name(port), node_port::number(port)?))).collect();
+    let old_ports: BTreeMap<String, i64> = old["spec"]["ports"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|port| Some((name(port), node_port::number(port)?)))
+        .collect();
     for port in ports(new).filter(|port| node_port::number(port).is_none()) {
         if let Some(number) = old_ports.get(&name(port)).filter(|number| used.insert(**number)) {
             port["nodePort"] = json!(number);
@@ -89,7 +116,9 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
 
 fn drop_node_ports(new: &mut Value, old: &Value) {
     if node_port::in_use([&*new]).is_subset(&node_port::in_use([old])) {
-        ports(new).filter_map(Value::as_object_mut).for_each(|port| replace(port, "nodePort", None));
+        ports(new)
+            .filter_map(Value::as_object_mut)
+            .for_each(|port| replace(port, "nodePort", None));
     }
 }
 
@@ -99,7 +128,9 @@ pub(crate) fn prepare_create(object: &mut Value, _now: Timestamp) {
 
 /// Returns true if an EndpointSlice changed in a way that increments its generation.
 pub(crate) fn has_slice_changed(new: &Value, old: &Value) -> bool {
-    new["endpoints"] != old["endpoints"] || new["ports"] != old["ports"] || new["metadata"]["labels"] != old["metadata"]["labels"]
+    new["endpoints"] != old["endpoints"]
+        || new["ports"] != old["ports"]
+        || new["metadata"]["labels"] != old["metadata"]["labels"]
 }
 
 #[cfg(test)]
@@ -108,7 +139,11 @@ mod tests {
 
     fn service(kind: &str, ports: Value, extra: Value) -> Value {
         let mut service = json!({"spec": {"type": kind, "ports": ports}});
-        extra.as_object().into_iter().flatten().for_each(|(field, value)| service["spec"][field] = value.clone());
+        extra
+            .as_object()
+            .into_iter()
+            .flatten()
+            .for_each(|(field, value)| service["spec"][field] = value.clone());
         service
     }
 
@@ -116,22 +151,48 @@ mod tests {
     fn keeps_allocations_and_drops_stale_fields() {
         let none = || json!({});
         let one = json!([{"port": 80, "nodePort": 30_080}]);
-        let two = json!([{"name": "a", "port": 80, "nodePort": 30_080}, {"name": "b", "port": 81, "nodePort": 30_081}]);
+        let two = json!([
+            {"name": "a", "port": 80, "nodePort": 30_080},
+            {"name": "b", "port": 81, "nodePort": 30_081}
+        ]);
         let policy = json!({"externalTrafficPolicy": "Cluster"});
-        let load_balancer = json!({"externalTrafficPolicy": "Cluster", "allocateLoadBalancerNodePorts": true, "loadBalancerClass": "a/b"});
+        let load_balancer = json!({
+            "externalTrafficPolicy": "Cluster",
+            "allocateLoadBalancerNodePorts": true,
+            "loadBalancerClass": "a/b",
+        });
         let local = json!({"externalTrafficPolicy": "Local"});
         let with_check = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 30_090});
-        let stale_check = json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": 30_090});
+        let stale_check =
+            json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": 30_090});
         let rows = [
-            ("keeps an omitted node port", "NodePort", (&one, &policy), "NodePort", (json!([{"port": 80}]), none()), (one.clone(), none())),
+            (
+                "keeps an omitted node port",
+                "NodePort",
+                (&one, &policy),
+                "NodePort",
+                (json!([{"port": 80}]), none()),
+                (one.clone(), none()),
+            ),
             (
                 "matches by name without duplicates",
                 "NodePort",
                 (&two, &policy),
                 "NodePort",
-                (json!([{"name": "b", "port": 80}, {"name": "a", "port": 82}, {"name": "c", "port": 83, "nodePort": 30_080}]), none()),
                 (
-                    json!([{"name": "b", "port": 80, "nodePort": 30_081}, {"name": "a", "port": 82}, {"name": "c", "port": 83, "nodePort": 30_080}]),
+                    json!([
+                        {"name": "b", "port": 80},
+                        {"name": "a", "port": 82},
+                        {"name": "c", "port": 83, "nodePort": 30_080}
+                    ]),
+                    none(),
+                ),
+                (
+                    json!([
+                        {"name": "b", "port": 80, "nodePort": 30_081},
+                        {"name": "a", "port": 82},
+                        {"name": "c", "port": 83, "nodePort": 30_080}
+                    ]),
                     none(),
                 ),
             ),
@@ -167,17 +228,38 @@ mod tests {
                 (one.clone(), stale_check),
                 (one.clone(), policy.clone()),
             ),
-            ("another type", "LoadBalancer", (&one, &with_check), "NodePort", (one.clone(), with_check.clone()), (one.clone(), local)),
+            (
+                "another type",
+                "LoadBalancer",
+                (&one, &with_check),
+                "NodePort",
+                (one.clone(), with_check.clone()),
+                (one.clone(), local),
+            ),
             (
                 "keeps explicit changes",
                 "NodePort",
                 (&one, &policy),
                 "ClusterIP",
-                (json!([{"port": 80, "nodePort": 30_099}]), json!({"externalTrafficPolicy": "Local"})),
-                (json!([{"port": 80, "nodePort": 30_099}]), json!({"externalTrafficPolicy": "Local"})),
+                (
+                    json!([{"port": 80, "nodePort": 30_099}]),
+                    json!({"externalTrafficPolicy": "Local"}),
+                ),
+                (
+                    json!([{"port": 80, "nodePort": 30_099}]),
+                    json!({"externalTrafficPolicy": "Local"}),
+                ),
             ),
         ];
-        for (case, before, (ports, extra), after, (new_ports, new_extra), (expected_ports, expected_extra)) in rows {
+        for (
+            case,
+            before,
+            (ports, extra),
+            after,
+            (new_ports, new_extra),
+            (expected_ports, expected_extra),
+        ) in rows
+        {
             let old = service(before, ports.clone(), extra.clone());
             let mut new = service(after, new_ports, new_extra);
             update(&mut new, &old);

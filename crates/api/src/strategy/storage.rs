@@ -1,8 +1,9 @@
 //! Sets the server-owned fields of PersistentVolumes and PersistentVolumeClaims.
 
-use super::time;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::time;
 
 pub(crate) fn prepare_claim(object: &mut Value, _now: Timestamp) {
     object["status"] = json!({"phase": "Pending"});

@@ -7,12 +7,15 @@
 mod rows;
 mod tree;
 
-pub use rows::{CLAIM, SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS, JOB, POD, SAFE_SYSCTLS, SERVICE, VOLUME};
+use std::sync::LazyLock;
+
+use piecework_json::Value;
+pub use rows::{
+    CLAIM, JOB, POD, SAFE_SYSCTLS, SERVICE, SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS, VOLUME,
+};
+use tree::Tree;
 
 use crate::{kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError};
-use piecework_json::Value;
-use std::sync::LazyLock;
-use tree::Tree;
 
 /// A rule that rejects an unsupported field or value.
 #[derive(Debug, Clone, Copy)]
@@ -64,7 +67,10 @@ pub(crate) fn check_cron_job(object: &Value) -> Vec<FieldError> {
 }
 
 pub(crate) fn check_pod(object: &Value) -> Vec<FieldError> {
-    check_pod_spec(&object["spec"]).into_iter().chain(check_app_armor_annotations(object, "metadata")).collect()
+    check_pod_spec(&object["spec"])
+        .into_iter()
+        .chain(check_app_armor_annotations(object, "metadata"))
+        .collect()
 }
 
 pub(crate) fn check_claim(object: &Value) -> Vec<FieldError> {
@@ -100,24 +106,42 @@ pub fn check_pod_spec(spec: &Value) -> Vec<FieldError> {
 /// them being enforced.
 fn check_app_armor_annotations(pod: &Value, path: &str) -> Vec<FieldError> {
     let annotations = crate::meta::annotations(pod).into_iter().flatten();
-    let is_custom = |profile: &Value| profile.as_str().is_some_and(|profile| profile.starts_with("localhost/"));
-    let custom = annotations.filter(|(key, profile)| key.starts_with(APP_ARMOR_ANNOTATION_PREFIX) && is_custom(profile));
-    custom.map(|(key, _)| FieldError::forbidden(format!("{path}.annotations[{key}]"), format!("piecework {}", rows::NO_APP_ARMOR))).collect()
+    let is_custom =
+        |profile: &Value| profile.as_str().is_some_and(|profile| profile.starts_with("localhost/"));
+    let custom = annotations.filter(|(key, profile)| {
+        key.starts_with(APP_ARMOR_ANNOTATION_PREFIX) && is_custom(profile)
+    });
+    custom
+        .map(|(key, _)| {
+            FieldError::forbidden(
+                format!("{path}.annotations[{key}]"),
+                format!("piecework {}", rows::NO_APP_ARMOR),
+            )
+        })
+        .collect()
 }
 
 impl Restriction {
     fn check(&self, value: &Value, path: &str, mut reject: impl FnMut(FieldError)) {
-        let mut reject = |path: &str| reject(FieldError::forbidden(path, format!("piecework {}", self.message)));
+        let mut reject =
+            |path: &str| reject(FieldError::forbidden(path, format!("piecework {}", self.message)));
         let text = value.as_str().unwrap_or("");
         let rejected = match self.when {
             When::Present => !value.is_null(),
             When::Set => is_set(value),
             When::False => *value == false,
             When::NotIn(allowed) => !text.is_empty() && !allowed.contains(&text),
-            When::SysctlNotIn(allowed) => !text.is_empty() && !allowed.contains(&&*text.replace('/', ".")),
+            When::SysctlNotIn(allowed) => {
+                !text.is_empty() && !allowed.contains(&&*text.replace('/', "."))
+            }
             When::ResourceNotIn(allowed) => {
-                let is_allowed = |name: &str| allowed.contains(&name) || (name.contains('/') && !name.contains("kubernetes.io/"));
-                for (key, _) in value.as_object().into_iter().flatten().filter(|(key, _)| !is_allowed(key)) {
+                let is_allowed = |name: &str| {
+                    allowed.contains(&name)
+                        || (name.contains('/') && !name.contains("kubernetes.io/"))
+                };
+                for (key, _) in
+                    value.as_object().into_iter().flatten().filter(|(key, _)| !is_allowed(key))
+                {
                     reject(&format!("{path}[{key}]"));
                 }
                 false

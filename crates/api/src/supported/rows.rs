@@ -19,7 +19,11 @@ pub const JOB: &[Restriction] = &[row("scheduling", Present, "does not schedule 
 /// `trafficDistribution` is only a hint.
 pub const SERVICE: &[Restriction] = &[
     row("externalIPs", Set, "exposes Services only on cluster and node addresses"),
-    row("ipFamilyPolicy", NotIn(&["SingleStack", "PreferDualStack"]), "does not support dual-stack Services"),
+    row(
+        "ipFamilyPolicy",
+        NotIn(&["SingleStack", "PreferDualStack"]),
+        "does not support dual-stack Services",
+    ),
 ];
 
 /// Unsupported fields of a PersistentVolumeClaim's `spec`.
@@ -33,7 +37,11 @@ pub const CLAIM: &[Restriction] = &[
 /// Unsupported fields of a PersistentVolume's `spec`.
 pub const VOLUME: &[Restriction] = &[
     row("mountOptions", Set, "does not support mount options"),
-    row("persistentVolumeReclaimPolicy", NotIn(&["Delete", "Retain"]), "supports only the Delete and Retain reclaim policies"),
+    row(
+        "persistentVolumeReclaimPolicy",
+        NotIn(&["Delete", "Retain"]),
+        "supports only the Delete and Retain reclaim policies",
+    ),
     row("volumeAttributesClassName", Set, "has no VolumeAttributesClasses"),
     row("volumeMode", NotIn(&["Filesystem"]), "does not attach block devices"),
     row("local.fsType", Set, "mounts host directories, not block devices"),
@@ -64,16 +72,40 @@ pub const POD: &[Restriction] = &[
     // Containers.
     row("containers[].lifecycle.postStart.tcpSocket", Present, HOOK_TCP),
     row("containers[].volumeDevices", Set, "does not attach block devices"),
-    row("containers[].restartPolicyRules[].action", NotIn(&["Restart", "RestartAllContainers"]), "does not support this action"),
-    row("containers[].resources.limits", ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]), "does not limit this resource yet"),
-    row("containers[].resources.requests", ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]), "does not support this resource"),
+    row(
+        "containers[].restartPolicyRules[].action",
+        NotIn(&["Restart", "RestartAllContainers"]),
+        "does not support this action",
+    ),
+    row(
+        "containers[].resources.limits",
+        ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]),
+        "does not limit this resource yet",
+    ),
+    row(
+        "containers[].resources.requests",
+        ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]),
+        "does not support this resource",
+    ),
     row("containers[].resources.claims", Set, "does not allocate devices"),
     row("containers[].volumeMounts[].bindMountOptions", Present, "does not support mount options"),
-    row("containers[].securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
-    row("containers[].securityContext.appArmorProfile.type", NotIn(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
+    row(
+        "containers[].securityContext.windowsOptions.hostProcess",
+        Set,
+        "runs Linux containers only",
+    ),
+    row(
+        "containers[].securityContext.appArmorProfile.type",
+        NotIn(&["RuntimeDefault", "Unconfined"]),
+        NO_APP_ARMOR,
+    ),
     row("containers[].securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
     // Volumes: options of supported sources, then unsupported sources.
-    row("volumes[].emptyDir.medium", NotIn(&["Memory"]), "keeps emptyDir volumes on disk or in memory"),
+    row(
+        "volumes[].emptyDir.medium",
+        NotIn(&["Memory"]),
+        "keeps emptyDir volumes on disk or in memory",
+    ),
     row("volumes[].configMap.defaultUser", Set, "does not change the owner of volumes yet"),
     row("volumes[].configMap.items[].user", Set, "does not change the owner of volumes yet"),
     row("volumes[].secret.defaultUser", Set, "does not change the owner of volumes yet"),
@@ -81,16 +113,52 @@ pub const POD: &[Restriction] = &[
     row("volumes[].downwardAPI.defaultUser", Set, "does not change the owner of volumes yet"),
     row("volumes[].downwardAPI.items[].user", Set, "does not change the owner of volumes yet"),
     row("volumes[].projected.defaultUser", Set, "does not change the owner of volumes yet"),
-    row("volumes[].projected.sources[].configMap.items[].user", Set, "does not change the owner of volumes yet"),
-    row("volumes[].projected.sources[].downwardAPI.items[].user", Set, "does not change the owner of volumes yet"),
-    row("volumes[].projected.sources[].secret.items[].user", Set, "does not change the owner of volumes yet"),
-    row("volumes[].projected.sources[].serviceAccountToken.user", Set, "does not change the owner of volumes yet"),
+    row(
+        "volumes[].projected.sources[].configMap.items[].user",
+        Set,
+        "does not change the owner of volumes yet",
+    ),
+    row(
+        "volumes[].projected.sources[].downwardAPI.items[].user",
+        Set,
+        "does not change the owner of volumes yet",
+    ),
+    row(
+        "volumes[].projected.sources[].secret.items[].user",
+        Set,
+        "does not change the owner of volumes yet",
+    ),
+    row(
+        "volumes[].projected.sources[].serviceAccountToken.user",
+        Set,
+        "does not change the owner of volumes yet",
+    ),
     row("volumes[].projected.sources[].clusterTrustBundle", Present, "has no ClusterTrustBundles"),
-    row("volumes[].projected.sources[].podCertificate", Present, "does not issue certificates to Pods"),
-    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSource", Present, "does not support volume data sources"),
-    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSourceRef", Present, "does not support volume data sources"),
-    row("volumes[].ephemeral.volumeClaimTemplate.spec.volumeAttributesClassName", Set, "has no VolumeAttributesClasses"),
-    row("volumes[].ephemeral.volumeClaimTemplate.spec.volumeMode", NotIn(&["Filesystem"]), "does not attach block devices"),
+    row(
+        "volumes[].projected.sources[].podCertificate",
+        Present,
+        "does not issue certificates to Pods",
+    ),
+    row(
+        "volumes[].ephemeral.volumeClaimTemplate.spec.dataSource",
+        Present,
+        "does not support volume data sources",
+    ),
+    row(
+        "volumes[].ephemeral.volumeClaimTemplate.spec.dataSourceRef",
+        Present,
+        "does not support volume data sources",
+    ),
+    row(
+        "volumes[].ephemeral.volumeClaimTemplate.spec.volumeAttributesClassName",
+        Set,
+        "has no VolumeAttributesClasses",
+    ),
+    row(
+        "volumes[].ephemeral.volumeClaimTemplate.spec.volumeMode",
+        NotIn(&["Filesystem"]),
+        "does not attach block devices",
+    ),
     row("volumes[].image", Present, NO_VOLUME),
     row("volumes[].csi", Present, NO_VOLUME),
     row("volumes[].nfs", Present, NO_VOLUME),
@@ -123,7 +191,11 @@ pub const POD: &[Restriction] = &[
     row("resources.claims", Set, "does not allocate devices"),
     row("evictionResponders", Set, "does not support eviction responders"),
     row("securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
-    row("securityContext.appArmorProfile.type", NotIn(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
+    row(
+        "securityContext.appArmorProfile.type",
+        NotIn(&["RuntimeDefault", "Unconfined"]),
+        NO_APP_ARMOR,
+    ),
     row("securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
     row("securityContext.sysctls[].name", SysctlNotIn(SAFE_SYSCTLS), "supports only safe sysctls"),
     // Scheduling.
@@ -147,9 +219,10 @@ pub const SAFE_SYSCTLS: &[&str] = &[
     "net.ipv4.tcp_wmem",
 ];
 pub(super) const NO_APP_ARMOR: &str = "does not load AppArmor profiles";
-const HOOK_TCP: &str = "does not support tcpSocket lifecycle hooks, which Kubernetes does not run either";
-const NO_VOLUME: &str =
-    "mounts emptyDir, hostPath, configMap, secret, projected, downwardAPI, ephemeral and persistentVolumeClaim volumes only";
+const HOOK_TCP: &str =
+    "does not support tcpSocket lifecycle hooks, which Kubernetes does not run either";
+const NO_VOLUME: &str = "mounts emptyDir, hostPath, configMap, secret, projected, downwardAPI, \
+     ephemeral and persistentVolumeClaim volumes only";
 const NO_PERSISTENT: &str = "supports only hostPath and local PersistentVolumes";
 
 /// Supported fields of a Job's `spec`. `**` matches all nested fields.

@@ -1,16 +1,20 @@
 //! Tests for unsupported fields and for schema coverage of the tables.
 #![allow(clippy::unwrap_used)]
 
+use piecework_json::json;
+
 use super::*;
 use crate::{
     kinds::by_kind,
     schema::{self, Definition, Type},
     validation,
 };
-use piecework_json::json;
 
 fn messages(api_version: &str, kind: &str, object: Value) -> Vec<String> {
-    check_object(by_kind(api_version, kind).unwrap(), &object).iter().map(ToString::to_string).collect()
+    check_object(by_kind(api_version, kind).unwrap(), &object)
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 fn pod(spec: Value) -> Vec<String> {
@@ -23,41 +27,118 @@ fn error_names_unsupported_field() {
         messages(
             "batch/v1",
             "Job",
-            json!({"spec": {"template": {"spec": {"initContainers": [{"volumeDevices": [{}]}], "containers": [{}, {"volumeDevices": [{}]}]}}}})
+            json!({
+                "spec": {
+                    "template": {
+                        "spec": {
+                            "initContainers": [{"volumeDevices": [{}]}],
+                            "containers": [{}, {"volumeDevices": [{}]}],
+                        },
+                    },
+                },
+            })
         ),
         [
-            "spec.template.spec.containers[1].volumeDevices: Forbidden: piecework does not attach block devices",
-            "spec.template.spec.initContainers[0].volumeDevices: Forbidden: piecework does not attach block devices",
+            "spec.template.spec.containers[1].volumeDevices: Forbidden: piecework does not attach \
+             block devices",
+            "spec.template.spec.initContainers[0].volumeDevices: Forbidden: piecework does not \
+             attach block devices",
         ]
     );
     assert_eq!(
         messages(
             "batch/v1",
             "CronJob",
-            json!({"spec": {"suspend": true, "jobTemplate": {"spec": {"scheduling": {}, "template": {"spec": {"hostUsers": false}}}}}})
+            json!({
+                "spec": {
+                    "suspend": true,
+                    "jobTemplate": {
+                        "spec": {"scheduling": {}, "template": {"spec": {"hostUsers": false}}},
+                    },
+                },
+            })
         ),
         [
-            "spec.jobTemplate.spec.scheduling: Forbidden: piecework does not schedule groups of Pods",
-            "spec.jobTemplate.spec.template.spec.hostUsers: Forbidden: piecework does not support per-Pod user namespaces yet",
+            "spec.jobTemplate.spec.scheduling: Forbidden: piecework does not schedule groups of \
+             Pods",
+            "spec.jobTemplate.spec.template.spec.hostUsers: Forbidden: piecework does not support \
+             per-Pod user namespaces yet",
         ]
     );
-    let profile = |name: &str| json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": name}}});
-    assert_eq!(["localhost/mine", "unconfined"].map(|name| messages("v1", "Pod", profile(name)).len()), [1, 0]);
-    assert_eq!(messages("v1", "ConfigMap", json!({"spec": {"ephemeralContainers": [{}]}})), Vec::<String>::new());
+    let profile = |name: &str| {
+        json!({
+            "metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": name}},
+        })
+    };
+    assert_eq!(
+        ["localhost/mine", "unconfined"].map(|name| messages("v1", "Pod", profile(name)).len()),
+        [1, 0]
+    );
+    assert_eq!(
+        messages("v1", "ConfigMap", json!({"spec": {"ephemeralContainers": [{}]}})),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
 fn defaults_and_empty_values_pass() {
     for spec in [
         json!({}),
-        json!({"initContainers": [], "hostPID": false, "hostUsers": true, "priority": 0, "os": {"name": "linux"},
-            "schedulerName": "default-scheduler", "dnsPolicy": "ClusterFirst", "preemptionPolicy": "PreemptLowerPriority", "securityContext": {}}),
-        json!({"containers": [{"tty": false, "securityContext": {"privileged": false, "allowPrivilegeEscalation": false, "procMount": "Default",
-            "seccompProfile": {"type": "Unconfined"}}, "resources": {"limits": {"cpu": "1", "memory": "1"}, "requests": {"ephemeral-storage": "1"}}}]}),
-        json!({"schedulerName": "mine", "containers": [{"resources": {"limits": {"example.com/gpu": "1"}, "requests": {"example.com/gpu": "1"}}}]}),
-        json!({"volumes": [{"emptyDir": {}}, {"hostPath": {"type": ""}}, {"hostPath": {"type": "File"}}, {"configMap": {"optional": true}}]}),
-        json!({"hostNetwork": true, "containers": [{"ports": [{"containerPort": 80, "hostPort": 0}]}]}),
-        json!({"containers": [{"env": [{"valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['a']"}}}, {"valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}]}]}),
+        json!({
+            "initContainers": [],
+            "hostPID": false,
+            "hostUsers": true,
+            "priority": 0,
+            "os": {"name": "linux"},
+            "schedulerName": "default-scheduler",
+            "dnsPolicy": "ClusterFirst",
+            "preemptionPolicy": "PreemptLowerPriority",
+            "securityContext": {},
+        }),
+        json!({
+            "containers": [{
+                "tty": false,
+                "securityContext": {
+                    "privileged": false,
+                    "allowPrivilegeEscalation": false,
+                    "procMount": "Default",
+                    "seccompProfile": {"type": "Unconfined"},
+                },
+                "resources": {
+                    "limits": {"cpu": "1", "memory": "1"},
+                    "requests": {"ephemeral-storage": "1"},
+                },
+            }],
+        }),
+        json!({
+            "schedulerName": "mine",
+            "containers": [{
+                "resources": {
+                    "limits": {"example.com/gpu": "1"},
+                    "requests": {"example.com/gpu": "1"},
+                },
+            }],
+        }),
+        json!({
+            "volumes": [
+                {"emptyDir": {}},
+                {"hostPath": {"type": ""}},
+                {"hostPath": {"type": "File"}},
+                {"configMap": {"optional": true}}
+            ],
+        }),
+        json!({
+            "hostNetwork": true,
+            "containers": [{"ports": [{"containerPort": 80, "hostPort": 0}]}],
+        }),
+        json!({
+            "containers": [{
+                "env": [
+                    {"valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['a']"}}},
+                    {"valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}
+                ],
+            }],
+        }),
     ] {
         assert_eq!(pod(spec.clone()), Vec::<String>::new(), "{spec}");
     }
@@ -68,19 +149,36 @@ fn rejects_unsupported_values() {
     for (spec, path) in [
         (json!({"hostUsers": false}), "spec.hostUsers"),
         (json!({"volumes": [{}, {"nfs": {}}]}), "spec.volumes[1].nfs"),
-        (json!({"volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}), "spec.volumes[0].projected.sources[0].podCertificate"),
-        (json!({"volumes": [{"emptyDir": {"medium": "HugePages"}}]}), "spec.volumes[0].emptyDir.medium"),
         (
-            json!({"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_rmem"}, {"name": "kernel.core_pattern"}]}}),
+            json!({"volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}),
+            "spec.volumes[0].projected.sources[0].podCertificate",
+        ),
+        (
+            json!({"volumes": [{"emptyDir": {"medium": "HugePages"}}]}),
+            "spec.volumes[0].emptyDir.medium",
+        ),
+        (
+            json!({
+                "securityContext": {
+                    "sysctls": [{"name": "net.ipv4.tcp_rmem"}, {"name": "kernel.core_pattern"}],
+                },
+            }),
             "spec.securityContext.sysctls[1].name",
         ),
         (
-            json!({"containers": [{"resources": {"limits": {"hugepages-2Mi": "2Mi", "example.com/gpu": "1"}}}]}),
+            json!({
+                "containers": [{
+                    "resources": {"limits": {"hugepages-2Mi": "2Mi", "example.com/gpu": "1"}},
+                }],
+            }),
             "spec.containers[0].resources.limits[hugepages-2Mi]",
         ),
     ] {
         let errors = pod(spec);
-        assert!(errors.len() == 1 && errors[0].starts_with(&format!("{path}: Forbidden: piecework ")), "{path}: {errors:?}");
+        assert!(
+            errors.len() == 1 && errors[0].starts_with(&format!("{path}: Forbidden: piecework ")),
+            "{path}: {errors:?}"
+        );
     }
 }
 
@@ -98,12 +196,18 @@ fn metadata_of_a_stored_object_can_always_change() {
 /// Every schema field is supported or rejected, and every row names a schema field.
 #[test]
 fn every_field_is_in_one_of_the_lists() {
-    for (definition, supported, restrictions) in
-        [("io.k8s.api.core.v1.PodSpec", SUPPORTED_POD_FIELDS, POD), ("io.k8s.api.batch.v1.JobSpec", SUPPORTED_JOB_FIELDS, JOB)]
-    {
-        let mut walk = SchemaWalker { supported, restrictions, used: Default::default(), missing: vec![] };
+    for (definition, supported, restrictions) in [
+        ("io.k8s.api.core.v1.PodSpec", SUPPORTED_POD_FIELDS, POD),
+        ("io.k8s.api.batch.v1.JobSpec", SUPPORTED_JOB_FIELDS, JOB),
+    ] {
+        let mut walk =
+            SchemaWalker { supported, restrictions, used: Default::default(), missing: vec![] };
         walk.fields(schema::definition(definition).unwrap(), "");
-        assert!(walk.missing.is_empty(), "{definition}: neither supported nor rejected: {:#?}", walk.missing);
+        assert!(
+            walk.missing.is_empty(),
+            "{definition}: neither supported nor rejected: {:#?}",
+            walk.missing
+        );
         let rows = supported.iter().copied().chain(restrictions.iter().map(|r| r.pattern));
         let unknown: Vec<&str> = rows.filter(|row| !walk.used.contains(*row)).collect();
         assert!(unknown.is_empty(), "{definition}: rows that name no field: {unknown:#?}");
@@ -128,7 +232,9 @@ impl SchemaWalker {
         // Container rows also apply to init containers.
         let path = &path.replacen("initContainers[]", "containers[]", 1);
         let wildcard = format!("{path}.**");
-        if let Some(row) = self.supported.iter().copied().find(|row| *row == path || *row == wildcard) {
+        if let Some(row) =
+            self.supported.iter().copied().find(|row| *row == path || *row == wildcard)
+        {
             self.used.insert(row);
             return;
         }

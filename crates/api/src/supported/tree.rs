@@ -3,10 +3,12 @@
 //! Only fields present in the object are visited, because this runs for every new Pod and most
 //! rules concern rare fields. Errors are returned in table order.
 
+use std::{collections::BTreeMap, fmt::Write};
+
+use piecework_json::Value;
+
 use super::Restriction;
 use crate::status::FieldError;
-use piecework_json::Value;
-use std::{collections::BTreeMap, fmt::Write};
 
 /// Path segment that matches every list item.
 const ITEMS: &str = "[]";
@@ -25,7 +27,9 @@ impl Tree {
         for row in rows {
             let mut patterns = vec![row.pattern.to_owned()];
             if let Some(rest) = row.pattern.strip_prefix("containers[]") {
-                patterns.extend(["initContainers", "ephemeralContainers"].map(|list| format!("{list}[]{rest}")));
+                patterns.extend(
+                    ["initContainers", "ephemeralContainers"].map(|list| format!("{list}[]{rest}")),
+                );
             }
             for pattern in patterns {
                 tree.field(&pattern).rows.push((order, row));

@@ -1,22 +1,44 @@
 //! Table output for CertificateSigningRequests.
 
-use super::{AGE, Column, NAME, NONE, age_cell, text};
-use crate::{duration, meta};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::{AGE, Column, NAME, NONE, age_cell, text};
+use crate::{duration, meta};
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,
     AGE,
-    ("SignerName", "string", false, "io.k8s.api.certificates.v1.CertificateSigningRequestSpec#signerName"),
-    ("Requestor", "string", false, "io.k8s.api.certificates.v1.CertificateSigningRequestSpec#request"),
-    ("RequestedDuration", "string", false, "io.k8s.api.certificates.v1.CertificateSigningRequestSpec#expirationSeconds"),
-    ("Condition", "string", false, "io.k8s.api.certificates.v1.CertificateSigningRequestStatus#conditions"),
+    (
+        "SignerName",
+        "string",
+        false,
+        "io.k8s.api.certificates.v1.CertificateSigningRequestSpec#signerName",
+    ),
+    (
+        "Requestor",
+        "string",
+        false,
+        "io.k8s.api.certificates.v1.CertificateSigningRequestSpec#request",
+    ),
+    (
+        "RequestedDuration",
+        "string",
+        false,
+        "io.k8s.api.certificates.v1.CertificateSigningRequestSpec#expirationSeconds",
+    ),
+    (
+        "Condition",
+        "string",
+        false,
+        "io.k8s.api.certificates.v1.CertificateSigningRequestStatus#conditions",
+    ),
 ];
 
 pub(super) fn cells(request: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &request["spec"];
-    let requested = spec["expirationSeconds"].as_i64().map_or_else(|| NONE.to_owned(), duration::format_human);
+    let requested =
+        spec["expirationSeconds"].as_i64().map_or_else(|| NONE.to_owned(), duration::format_human);
     vec![
         json!(meta::name(request)),
         age_cell(request, now),
@@ -30,7 +52,8 @@ pub(super) fn cells(request: &Value, now: Timestamp) -> Vec<Value> {
 /// Summarizes the conditions, such as `Approved,Issued`, `Denied` or `Pending`.
 fn condition(request: &Value) -> String {
     let conditions = request["status"]["conditions"].as_array();
-    let has = |kind: &str| conditions.into_iter().flatten().any(|condition| condition["type"] == kind);
+    let has =
+        |kind: &str| conditions.into_iter().flatten().any(|condition| condition["type"] == kind);
     let mut states = vec![match (has("Denied"), has("Approved")) {
         (true, _) => "Denied",
         (_, true) => "Approved",

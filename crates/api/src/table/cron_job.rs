@@ -1,9 +1,12 @@
 //! Table output for CronJobs (spec/jobs.md 10.2).
 
-use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age, containers, age_cell, job::SELECTOR, text};
-use crate::{meta, selector::LabelSelector};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::{
+    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age, age_cell, containers, job::SELECTOR, text,
+};
+use crate::{meta, selector::LabelSelector};
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,
@@ -22,7 +25,9 @@ pub(super) fn cells(cron_job: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&cron_job["spec"], &cron_job["status"]);
     let job = &spec["jobTemplate"]["spec"];
     let (names, images) = containers(&job["template"]["spec"]);
-    let selector = LabelSelector::from_object(&job["selector"]).ok().filter(|s| !s.is_empty() && !job["selector"].is_null());
+    let selector = LabelSelector::from_object(&job["selector"])
+        .ok()
+        .filter(|s| !s.is_empty() && !job["selector"].is_null());
     let last = &status["lastScheduleTime"];
     vec![
         json!(meta::name(cron_job)),

@@ -1,9 +1,10 @@
 //! Table output for Events (spec/api.md 5).
 
-use super::{Column, NAME, age, parse_time, text};
-use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::{Column, NAME, age, parse_time, text};
+use crate::meta;
 
 pub(super) const COLUMNS: &[Column] = &[
     ("Last Seen", "string", false, "io.k8s.api.core.v1.Event#lastTimestamp"),
@@ -21,7 +22,11 @@ pub(super) const COLUMNS: &[Column] = &[
 pub(super) fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
     let involved = &event["involvedObject"];
     let is_set = |field: &Value| parse_time(field).is_some();
-    let first = if is_set(&event["firstTimestamp"]) { &event["firstTimestamp"] } else { &event["eventTime"] };
+    let first = if is_set(&event["firstTimestamp"]) {
+        &event["firstTimestamp"]
+    } else {
+        &event["eventTime"]
+    };
     let series = &event["series"];
     // Unlike `kubectl events` and `describe`, the Last Seen cell does not include the repeat count.
     let (last, count) = match series.is_object() {

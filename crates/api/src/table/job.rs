@@ -1,11 +1,15 @@
 //! Table output for Jobs (spec/jobs.md 10.1).
 
-use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, containers, age_cell, parse_time, seconds};
-use crate::{duration, meta, selector::LabelSelector};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-pub(super) const SELECTOR: Column = ("Selector", "string", true, "io.k8s.api.batch.v1.JobSpec#selector");
+use super::{
+    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age_cell, containers, parse_time, seconds,
+};
+use crate::{duration, meta, selector::LabelSelector};
+
+pub(super) const SELECTOR: Column =
+    ("Selector", "string", true, "io.k8s.api.batch.v1.JobSpec#selector");
 pub(super) const COLUMNS: &[Column] = &[
     NAME,
     ("Status", "string", false, "Status of the job."),
@@ -19,8 +23,9 @@ pub(super) const COLUMNS: &[Column] = &[
 
 pub(super) fn cells(job: &Value, now: Timestamp) -> Vec<Value> {
     let (names, images) = containers(&job["spec"]["template"]["spec"]);
-    let selector =
-        LabelSelector::from_object(&job["spec"]["selector"]).ok().filter(|s| !s.is_empty() && !job["spec"]["selector"].is_null());
+    let selector = LabelSelector::from_object(&job["spec"]["selector"])
+        .ok()
+        .filter(|s| !s.is_empty() && !job["spec"]["selector"].is_null());
     vec![
         json!(meta::name(job)),
         json!(status(job)),
@@ -36,7 +41,9 @@ pub(super) fn cells(job: &Value, now: Timestamp) -> Vec<Value> {
 /// Returns the first status that applies, in order of precedence.
 fn status(job: &Value) -> &'static str {
     let has_condition = |kind: &str| {
-        job["status"]["conditions"].as_array().is_some_and(|list| list.iter().any(|c| c["type"] == kind && c["status"] == "True"))
+        job["status"]["conditions"]
+            .as_array()
+            .is_some_and(|list| list.iter().any(|c| c["type"] == kind && c["status"] == "True"))
     };
     if has_condition("Complete") {
         "Complete"

@@ -13,17 +13,21 @@ mod service;
 pub(crate) mod simple;
 mod storage;
 
+use jiff::Timestamp;
+use piecework_json::{Value, json};
+
 use crate::{
     duration, events,
     kind::{Column, Kind, NAME_COLUMN as NAME, Printer},
     schema::descriptions,
 };
-use jiff::Timestamp;
-use piecework_json::{Value, json};
 
-const AGE: Column = ("Age", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp");
-const CONTAINERS: Column = ("Containers", "string", true, "Names of each container in the template.");
-const IMAGES: Column = ("Images", "string", true, "Images referenced by each container in the template.");
+const AGE: Column =
+    ("Age", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp");
+const CONTAINERS: Column =
+    ("Containers", "string", true, "Names of each container in the template.");
+const IMAGES: Column =
+    ("Images", "string", true, "Images referenced by each container in the template.");
 /// Placeholder for an empty list or string.
 const NONE: &str = "<none>";
 /// Placeholder for an unknown value.
@@ -31,7 +35,8 @@ const UNKNOWN: &str = "<unknown>";
 
 pub(crate) const JOB: Printer = Printer::new(job::COLUMNS, job::cells);
 pub(crate) const CRON_JOB: Printer = Printer::new(cron_job::COLUMNS, cron_job::cells);
-pub(crate) const POD: Printer = Printer { columns: pod::COLUMNS, cells: pod::cells, conditions: pod::conditions };
+pub(crate) const POD: Printer =
+    Printer { columns: pod::COLUMNS, cells: pod::cells, conditions: pod::conditions };
 pub(crate) const EVENT: Printer = Printer::new(event::COLUMNS, event::cells);
 pub(crate) const NODE: Printer = Printer::new(node::COLUMNS, node::cells);
 pub(crate) const SERVICE: Printer = Printer::new(service::SERVICE, service::service);
@@ -40,9 +45,11 @@ pub(crate) const ENDPOINT_SLICE: Printer = Printer::new(service::SLICE, service:
 pub(crate) const CLAIM: Printer = Printer::new(storage::CLAIM, storage::claim);
 pub(crate) const VOLUME: Printer = Printer::new(storage::VOLUME, storage::volume);
 pub(crate) const STORAGE_CLASS: Printer = Printer::new(storage::CLASS, storage::class);
-pub(crate) const SIGNING_REQUEST: Printer = Printer::new(certificate_signing_request::COLUMNS, certificate_signing_request::cells);
+pub(crate) const SIGNING_REQUEST: Printer =
+    Printer::new(certificate_signing_request::COLUMNS, certificate_signing_request::cells);
 /// Prints an `events.k8s.io` Event like its core equivalent.
-pub(crate) const EVENTS_V1_EVENT: Printer = Printer::new(event::COLUMNS, |object, now| event::cells(&events::to_core(object.clone()), now));
+pub(crate) const EVENTS_V1_EVENT: Printer =
+    Printer::new(event::COLUMNS, |object, now| event::cells(&events::to_core(object.clone()), now));
 
 /// Returns the kind's `columnDefinitions`.
 pub fn columns(kind: &Kind) -> Value {
@@ -55,7 +62,13 @@ fn definition((name, kind, wide, description): &Column) -> Value {
         Some((definition, field)) => descriptions::for_field(definition, field),
         None => *description,
     };
-    json!({"name": name, "type": kind, "format": format, "description": description, "priority": i32::from(*wide)})
+    json!({
+        "name": name,
+        "type": kind,
+        "format": format,
+        "description": description,
+        "priority": i32::from(*wide),
+    })
 }
 
 /// Returns an object's cells and row conditions.
@@ -75,7 +88,8 @@ fn seconds(start: Timestamp, end: Timestamp) -> i64 {
 
 /// Formats the time elapsed since `time`, or `<unknown>` if it is unset.
 fn age(time: &Value, now: Timestamp) -> String {
-    parse_time(time).map_or_else(|| UNKNOWN.to_owned(), |then| duration::format_human(seconds(then, now)))
+    parse_time(time)
+        .map_or_else(|| UNKNOWN.to_owned(), |then| duration::format_human(seconds(then, now)))
 }
 
 fn age_cell(object: &Value, now: Timestamp) -> Value {
@@ -88,7 +102,11 @@ fn text<'a>(value: &'a Value, default: &'a str) -> &'a str {
 
 /// Formats labels as sorted `a=1,b=2`, or `<none>`.
 fn labels(map: &Value) -> String {
-    let pairs = map.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+    let pairs = map
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
     let mut pairs: Vec<String> = pairs.collect();
     pairs.sort();
     let joined = pairs.join(",");

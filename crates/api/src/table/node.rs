@@ -1,9 +1,10 @@
 //! Table output for Nodes (spec/api.md 5).
 
-use super::{AGE, Column, NAME, NONE, UNKNOWN, age_cell, text};
-use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::{AGE, Column, NAME, NONE, UNKNOWN, age_cell, text};
+use crate::meta;
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,
@@ -15,7 +16,12 @@ pub(super) const COLUMNS: &[Column] = &[
     ("External-IP", "string", true, "io.k8s.api.core.v1.NodeStatus#addresses"),
     ("OS-Image", "string", true, "io.k8s.api.core.v1.NodeSystemInfo#osImage"),
     ("Kernel-Version", "string", true, "io.k8s.api.core.v1.NodeSystemInfo#kernelVersion"),
-    ("Container-Runtime", "string", true, "io.k8s.api.core.v1.NodeSystemInfo#containerRuntimeVersion"),
+    (
+        "Container-Runtime",
+        "string",
+        true,
+        "io.k8s.api.core.v1.NodeSystemInfo#containerRuntimeVersion",
+    ),
 ];
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
@@ -25,7 +31,8 @@ pub(super) fn cells(node: &Value, now: Timestamp) -> Vec<Value> {
     let info = &node["status"]["nodeInfo"];
     let address = |kind: &str| {
         let list = node["status"]["addresses"].as_array();
-        list.and_then(|list| list.iter().find(|a| a["type"] == kind)).map_or(NONE, |a| text(&a["address"], NONE))
+        list.and_then(|list| list.iter().find(|a| a["type"] == kind))
+            .map_or(NONE, |a| text(&a["address"], NONE))
     };
     vec![
         json!(meta::name(node)),
@@ -48,7 +55,11 @@ fn status(node: &Value) -> String {
         Some(condition) if condition["status"] == "True" => "Ready",
         Some(_) => "NotReady",
     };
-    if node["spec"]["unschedulable"] == true { format!("{ready},SchedulingDisabled") } else { ready.to_owned() }
+    if node["spec"]["unschedulable"] == true {
+        format!("{ready},SchedulingDisabled")
+    } else {
+        ready.to_owned()
+    }
 }
 
 fn roles(node: &Value) -> String {

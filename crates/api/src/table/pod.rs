@@ -1,9 +1,10 @@
 //! Table output for Pods (spec/jobs.md 10.3; spec/api.md 5).
 
-use super::{AGE, Column, NAME, NONE, age, age_cell, parse_time, text};
-use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::{AGE, Column, NAME, NONE, age, age_cell, parse_time, text};
+use crate::meta;
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,
@@ -13,7 +14,8 @@ pub(super) const COLUMNS: &[Column] = &[
         "Restarts",
         "string",
         false,
-        "The number of times the containers in this pod have been restarted and when the last container in this pod has restarted.",
+        "The number of times the containers in this pod have been restarted and when the last \
+         container in this pod has restarted.",
     ),
     AGE,
     ("IP", "string", true, "io.k8s.api.core.v1.PodStatus#podIP"),
@@ -41,8 +43,13 @@ pub(super) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Returns the row condition that lets kubectl hide finished Pods.
 pub(super) fn conditions(pod: &Value) -> Option<Value> {
-    let phase = pod["status"]["phase"].as_str().filter(|phase| matches!(*phase, "Succeeded" | "Failed"))?;
-    let message = if phase == "Succeeded" { "The pod has completed successfully." } else { "The pod failed." };
+    let phase =
+        pod["status"]["phase"].as_str().filter(|phase| matches!(*phase, "Succeeded" | "Failed"))?;
+    let message = if phase == "Succeeded" {
+        "The pod has completed successfully."
+    } else {
+        "The pod failed."
+    };
     Some(json!([{"type": "Completed", "status": "True", "reason": phase, "message": message}]))
 }
 
@@ -56,9 +63,11 @@ fn restarts(summary: &Summary, now: Timestamp) -> String {
 
 fn passed_gates(gates: &[Value], status: &Value) -> String {
     let conditions = status["conditions"].as_array();
-    let passed = gates
-        .iter()
-        .filter(|gate| conditions.is_some_and(|list| list.iter().any(|c| c["type"] == gate["conditionType"] && c["status"] == "True")));
+    let passed = gates.iter().filter(|gate| {
+        conditions.is_some_and(|list| {
+            list.iter().any(|c| c["type"] == gate["conditionType"] && c["status"] == "True")
+        })
+    });
     format!("{}/{}", passed.count(), gates.len())
 }
 
@@ -121,12 +130,21 @@ impl Summary {
     }
 
     /// Adds the init container statuses. Returns true and sets the reason if one has not finished.
-    fn add_init_containers(&mut self, spec: &Value, status: &Value, sidecars: &mut Restarts) -> bool {
+    fn add_init_containers(
+        &mut self,
+        spec: &Value,
+        status: &Value,
+        sidecars: &mut Restarts,
+    ) -> bool {
         let declared = spec["initContainers"].as_array().map_or(&[] as &[Value], Vec::as_slice);
-        let sidecar = |name: &Value| declared.iter().any(|c| c["name"] == *name && c["restartPolicy"] == "Always");
+        let sidecar = |name: &Value| {
+            declared.iter().any(|c| c["name"] == *name && c["restartPolicy"] == "Always")
+        };
         self.total += declared.iter().filter(|c| c["restartPolicy"] == "Always").count();
         let mut unfinished = None;
-        for (index, container) in status["initContainerStatuses"].as_array().into_iter().flatten().enumerate() {
+        for (index, container) in
+            status["initContainerStatuses"].as_array().into_iter().flatten().enumerate()
+        {
             self.restarts.add(container);
             let is_sidecar = sidecar(&container["name"]);
             if is_sidecar {
@@ -134,7 +152,10 @@ impl Summary {
                 self.ready += usize::from(container["ready"] == true);
             }
             let terminated = &container["state"]["terminated"];
-            if unfinished.is_some() || terminated["exitCode"] == 0 || (is_sidecar && container["started"] == true) {
+            if unfinished.is_some()
+                || terminated["exitCode"] == 0
+                || (is_sidecar && container["started"] == true)
+            {
                 continue;
             }
             let waiting = text(&container["state"]["waiting"]["reason"], "");
@@ -205,5 +226,7 @@ fn format_exit(terminated: &Value) -> String {
 }
 
 fn has_condition(status: &Value, kind: &str, test: impl Fn(&Value) -> bool) -> bool {
-    status["conditions"].as_array().is_some_and(|list| list.iter().any(|c| c["type"] == kind && test(c)))
+    status["conditions"]
+        .as_array()
+        .is_some_and(|list| list.iter().any(|c| c["type"] == kind && test(c)))
 }

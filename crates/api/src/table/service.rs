@@ -1,10 +1,12 @@
 //! Table output for Services, Endpoints and EndpointSlices (spec/api.md 5).
 
-use super::{AGE, Column, NAME, NONE, age_cell, labels, text};
-use crate::meta;
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use piecework_json::{Value, json};
-use std::collections::BTreeSet;
+
+use super::{AGE, Column, NAME, NONE, age_cell, labels, text};
+use crate::meta;
 
 /// Maximum number of endpoints or ports listed in a cell.
 const MAX_LISTED: usize = 3;
@@ -18,7 +20,8 @@ pub(super) const SERVICE: &[Column] = &[
     AGE,
     ("Selector", "string", true, "io.k8s.api.core.v1.ServiceSpec#selector"),
 ];
-pub(super) const ENDPOINTS: &[Column] = &[NAME, ("Endpoints", "string", false, "io.k8s.api.core.v1.Endpoints#subsets"), AGE];
+pub(super) const ENDPOINTS: &[Column] =
+    &[NAME, ("Endpoints", "string", false, "io.k8s.api.core.v1.Endpoints#subsets"), AGE];
 pub(super) const SLICE: &[Column] = &[
     NAME,
     ("AddressType", "string", false, "io.k8s.api.discovery.v1.EndpointSlice#addressType"),
@@ -30,17 +33,24 @@ pub(super) const SLICE: &[Column] = &[
 pub(super) fn service(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     let port = |port: &Value| {
-        let node = port["nodePort"].as_i64().filter(|port| *port > 0).map_or(String::new(), |port| format!(":{port}"));
+        let node = port["nodePort"]
+            .as_i64()
+            .filter(|port| *port > 0)
+            .map_or(String::new(), |port| format!(":{port}"));
         format!("{}{node}/{}", port["port"], text(&port["protocol"], "TCP"))
     };
     let ports: Vec<String> = spec["ports"].as_array().into_iter().flatten().map(port).collect();
-    let external: Vec<&str> = spec["externalIPs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let external: Vec<&str> =
+        spec["externalIPs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let external = match text(&spec["type"], "ClusterIP") {
         "ExternalName" => text(&spec["externalName"], NONE).to_owned(),
         "LoadBalancer" => {
-            let ingress = object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
-            let ingress: BTreeSet<&str> = ingress.map(|entry| text(&entry["ip"], text(&entry["hostname"], ""))).collect();
-            let all: Vec<&str> = ingress.into_iter().filter(|entry| !entry.is_empty()).chain(external).collect();
+            let ingress =
+                object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
+            let ingress: BTreeSet<&str> =
+                ingress.map(|entry| text(&entry["ip"], text(&entry["hostname"], ""))).collect();
+            let all: Vec<&str> =
+                ingress.into_iter().filter(|entry| !entry.is_empty()).chain(external).collect();
             if all.is_empty() { "<pending>".to_owned() } else { all.join(",") }
         }
         _ => or_none(external.join(",")),
@@ -80,17 +90,25 @@ pub(super) fn endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
     // There can be hundreds of millions of address and port pairs, so only count them.
     let (mut first, mut count) = (Vec::new(), 0);
     for subset in object["subsets"].as_array().into_iter().flatten() {
-        let [addresses, ports] = ["addresses", "ports"].map(|field| subset[field].as_array().map_or(&[][..], Vec::as_slice));
+        let [addresses, ports] = ["addresses", "ports"]
+            .map(|field| subset[field].as_array().map_or(&[][..], Vec::as_slice));
         count += addresses.len() * ports.len().max(1);
-        let addresses = || addresses.iter().take(MAX_LISTED).map(|address| text(&address["ip"], ""));
+        let addresses =
+            || addresses.iter().take(MAX_LISTED).map(|address| text(&address["ip"], ""));
         match ports {
             [] => first.extend(addresses().map(str::to_owned)),
-            _ => first.extend(ports.iter().take(MAX_LISTED).flat_map(|port| addresses().map(move |address| with_port(address, &port["port"])))),
+            _ => first.extend(ports.iter().take(MAX_LISTED).flat_map(|port| {
+                addresses().map(move |address| with_port(address, &port["port"]))
+            })),
         }
     }
     // The cell is blank, not `<none>`, if there are only unready endpoints.
     let is_empty = object["subsets"].as_array().is_none_or(Vec::is_empty);
-    vec![json!(meta::name(object)), json!(if is_empty { NONE.to_owned() } else { summarize_prefix(&first, count) }), json!(age_cell(object, now))]
+    vec![
+        json!(meta::name(object)),
+        json!(if is_empty { NONE.to_owned() } else { summarize_prefix(&first, count) }),
+        json!(age_cell(object, now)),
+    ]
 }
 
 pub(super) fn slice(object: &Value, now: Timestamp) -> Vec<Value> {
@@ -127,30 +145,72 @@ mod tests {
     fn rows() {
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
         let metadata = json!({"name": "s", "creationTimestamp": "2026-01-01T00:00:00Z"});
-        let object = json!({"metadata": metadata, "spec": {"type": "ClusterIP", "clusterIP": "10.96.1.2", "selector": {"a": "b"},
-            "ports": [{"port": 80, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}]}});
-        assert_eq!(service(&object, now), ["s", "ClusterIP", "10.96.1.2", "<none>", "80/TCP,53/UDP", "60s", "a=b"].map(Value::from));
+        let object = json!({
+            "metadata": metadata,
+            "spec": {
+                "type": "ClusterIP",
+                "clusterIP": "10.96.1.2",
+                "selector": {"a": "b"},
+                "ports": [{"port": 80, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}],
+            },
+        });
+        assert_eq!(
+            service(&object, now),
+            ["s", "ClusterIP", "10.96.1.2", "<none>", "80/TCP,53/UDP", "60s", "a=b"]
+                .map(Value::from)
+        );
         let ports = json!([{"port": 80, "protocol": "TCP", "nodePort": 30_080}]);
         for (kind, status, external) in [
             ("NodePort", json!({"loadBalancer": {}}), "<none>"),
             ("LoadBalancer", json!({"loadBalancer": {}}), "<pending>"),
-            ("LoadBalancer", json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}, {"hostname": "a.example"}]}}), "192.0.2.9,a.example"),
+            (
+                "LoadBalancer",
+                json!({
+                    "loadBalancer": {"ingress": [{"ip": "192.0.2.9"}, {"hostname": "a.example"}]},
+                }),
+                "192.0.2.9,a.example",
+            ),
         ] {
-            let object = json!({"metadata": metadata, "spec": {"type": kind, "clusterIP": "10.96.1.2", "ports": ports}, "status": status});
-            assert_eq!(service(&object, now)[1..5], [kind, "10.96.1.2", external, "80:30080/TCP"].map(Value::from));
+            let object = json!({
+                "metadata": metadata,
+                "spec": {"type": kind, "clusterIP": "10.96.1.2", "ports": ports},
+                "status": status,
+            });
+            assert_eq!(
+                service(&object, now)[1..5],
+                [kind, "10.96.1.2", external, "80:30080/TCP"].map(Value::from)
+            );
         }
         let address = |ip: &str| json!({"ip": ip});
-        let object = json!({"metadata": metadata, "subsets": [{"ports": [{"port": 80}],
-            "addresses": [address("10.0.0.1"), address("10.0.0.2"), address("10.0.0.3"), address("10.0.0.4")]}]});
+        let object = json!({
+            "metadata": metadata,
+            "subsets": [{
+                "ports": [{"port": 80}],
+                "addresses": [
+                    address("10.0.0.1"),
+                    address("10.0.0.2"),
+                    address("10.0.0.3"),
+                    address("10.0.0.4")
+                ],
+            }],
+        });
         assert_eq!(endpoints(&object, now)[1], "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 1 more...");
         for (subsets, expected) in [
             (json!([]), "<none>"),
             (json!([{"ports": [{"port": 80}], "notReadyAddresses": [address("10.0.0.1")]}]), ""),
             (json!([{"ports": [{"port": 80}], "addresses": [address("fd00::1")]}]), "[fd00::1]:80"),
         ] {
-            assert_eq!(endpoints(&json!({"metadata": metadata, "subsets": subsets}), now)[1], expected);
+            assert_eq!(
+                endpoints(&json!({"metadata": metadata, "subsets": subsets}), now)[1],
+                expected
+            );
         }
-        let object = json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": 80}], "endpoints": []});
+        let object = json!({
+            "metadata": metadata,
+            "addressType": "IPv4",
+            "ports": [{"port": 80}],
+            "endpoints": [],
+        });
         assert_eq!(slice(&object, now), ["s", "IPv4", "80", "<unset>", "60s"].map(Value::from));
     }
 }

@@ -1,38 +1,63 @@
 //! Printers for kinds with few columns (spec/api.md 5). Secrets show only their number of keys.
 
-use super::{AGE, NAME, Printer, containers, age_cell, labels, text};
-use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Map, Text, Value, json};
 
-pub(crate) const NAMESPACE: Printer =
-    Printer::new(&[NAME, ("Status", "string", false, "The status of the namespace"), AGE], format_namespace);
+use super::{AGE, NAME, Printer, age_cell, containers, labels, text};
+use crate::meta;
+
+pub(crate) const NAMESPACE: Printer = Printer::new(
+    &[NAME, ("Status", "string", false, "The status of the namespace"), AGE],
+    format_namespace,
+);
 
 fn format_namespace(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![json!(meta::name(object)), object["status"]["phase"].clone(), age_cell(object, now)]
 }
 
-pub(crate) const CONFIG_MAP: Printer =
-    Printer::new(&[NAME, ("Data", "string", false, "io.k8s.api.core.v1.ConfigMap#data"), AGE], format_config_map);
+pub(crate) const CONFIG_MAP: Printer = Printer::new(
+    &[NAME, ("Data", "string", false, "io.k8s.api.core.v1.ConfigMap#data"), AGE],
+    format_config_map,
+);
 
 fn format_config_map(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), count_keys(object, &["data", "binaryData"]), age_cell(object, now)]
+    vec![
+        json!(meta::name(object)),
+        count_keys(object, &["data", "binaryData"]),
+        age_cell(object, now),
+    ]
 }
 
 pub(crate) const SECRET: Printer = Printer::new(
-    &[NAME, ("Type", "string", false, "io.k8s.api.core.v1.Secret#type"), ("Data", "string", false, "io.k8s.api.core.v1.Secret#data"), AGE],
+    &[
+        NAME,
+        ("Type", "string", false, "io.k8s.api.core.v1.Secret#type"),
+        ("Data", "string", false, "io.k8s.api.core.v1.Secret#data"),
+        AGE,
+    ],
     format_secret,
 );
 
 fn format_secret(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), object["type"].clone(), count_keys(object, &["data"]), age_cell(object, now)]
+    vec![
+        json!(meta::name(object)),
+        object["type"].clone(),
+        count_keys(object, &["data"]),
+        age_cell(object, now),
+    ]
 }
 
-pub(crate) const SERVICE_ACCOUNT: Printer =
-    Printer::new(&[NAME, ("Secrets", "string", false, "io.k8s.api.core.v1.ServiceAccount#secrets"), AGE], format_service_account);
+pub(crate) const SERVICE_ACCOUNT: Printer = Printer::new(
+    &[NAME, ("Secrets", "string", false, "io.k8s.api.core.v1.ServiceAccount#secrets"), AGE],
+    format_service_account,
+);
 
 fn format_service_account(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), json!(object["secrets"].as_array().map_or(0, Vec::len)), age_cell(object, now)]
+    vec![
+        json!(meta::name(object)),
+        json!(object["secrets"].as_array().map_or(0, Vec::len)),
+        age_cell(object, now),
+    ]
 }
 
 pub(crate) const POD_TEMPLATE: Printer = Printer::new(
@@ -47,34 +72,61 @@ pub(crate) const POD_TEMPLATE: Printer = Printer::new(
 
 fn format_pod_template(object: &Value, _now: Timestamp) -> Vec<Value> {
     let (names, images) = containers(&object["template"]["spec"]);
-    vec![json!(meta::name(object)), json!(names), json!(images), json!(labels(&object["template"]["metadata"]["labels"]))]
+    vec![
+        json!(meta::name(object)),
+        json!(names),
+        json!(images),
+        json!(labels(&object["template"]["metadata"]["labels"])),
+    ]
 }
 
 pub(crate) const PRIORITY_CLASS: Printer = Printer::new(
     &[
         NAME,
         ("Value", "integer", false, "io.k8s.api.scheduling.v1.PriorityClass#value"),
-        ("Global-Default", "boolean", false, "io.k8s.api.scheduling.v1.PriorityClass#globalDefault"),
+        (
+            "Global-Default",
+            "boolean",
+            false,
+            "io.k8s.api.scheduling.v1.PriorityClass#globalDefault",
+        ),
         AGE,
-        ("PreemptionPolicy", "string", false, "io.k8s.api.scheduling.v1.PriorityClass#preemptionPolicy"),
+        (
+            "PreemptionPolicy",
+            "string",
+            false,
+            "io.k8s.api.scheduling.v1.PriorityClass#preemptionPolicy",
+        ),
     ],
     format_priority_class,
 );
 
 fn format_priority_class(object: &Value, now: Timestamp) -> Vec<Value> {
     let default = json!(object["globalDefault"] == true);
-    vec![json!(meta::name(object)), object["value"].clone(), default, age_cell(object, now), object["preemptionPolicy"].clone()]
+    vec![
+        json!(meta::name(object)),
+        object["value"].clone(),
+        default,
+        age_cell(object, now),
+        object["preemptionPolicy"].clone(),
+    ]
 }
 
 pub(crate) const RESOURCE_QUOTA: Printer = Printer::new(
     &[
         NAME,
-        ("Request", "string", false, "Request represents a minimum amount of cpu/memory that a container may consume."),
+        (
+            "Request",
+            "string",
+            false,
+            "Request represents a minimum amount of cpu/memory that a container may consume.",
+        ),
         (
             "Limit",
             "string",
             false,
-            "Limits control the maximum amount of cpu/memory that a container may use independent of contention on the node.",
+            "Limits control the maximum amount of cpu/memory that a container may use independent \
+             of contention on the node.",
         ),
         AGE,
     ],
@@ -91,7 +143,12 @@ pub(crate) const DISRUPTION_BUDGET: Printer = Printer::new(
         NAME,
         ("Min Available", "string", false, "The minimum number of pods that must be available."),
         ("Max Unavailable", "string", false, "The maximum number of pods that may be unavailable."),
-        ("Allowed Disruptions", "integer", false, "Calculated number of pods that may be disrupted at this time."),
+        (
+            "Allowed Disruptions",
+            "integer",
+            false,
+            "Calculated number of pods that may be disrupted at this time.",
+        ),
         AGE,
     ],
     format_disruption_budget,
@@ -104,14 +161,30 @@ fn format_disruption_budget(object: &Value, now: Timestamp) -> Vec<Value> {
         number => json!(number.to_string()),
     };
     let allowed = json!(object["status"]["disruptionsAllowed"].as_i64().unwrap_or(0));
-    vec![json!(meta::name(object)), amount("minAvailable"), amount("maxUnavailable"), allowed, age_cell(object, now)]
+    vec![
+        json!(meta::name(object)),
+        amount("minAvailable"),
+        amount("maxUnavailable"),
+        allowed,
+        age_cell(object, now),
+    ]
 }
 
-pub(crate) const LEASE: Printer =
-    Printer::new(&[NAME, ("Holder", "string", false, "io.k8s.api.coordination.v1.LeaseSpec#holderIdentity"), AGE], format_lease);
+pub(crate) const LEASE: Printer = Printer::new(
+    &[
+        NAME,
+        ("Holder", "string", false, "io.k8s.api.coordination.v1.LeaseSpec#holderIdentity"),
+        AGE,
+    ],
+    format_lease,
+);
 
 fn format_lease(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), json!(text(&object["spec"]["holderIdentity"], "")), age_cell(object, now)]
+    vec![
+        json!(meta::name(object)),
+        json!(text(&object["spec"]["holderIdentity"], "")),
+        age_cell(object, now),
+    ]
 }
 
 pub(crate) const ROLE_BINDING: Printer = Printer::new(
@@ -139,7 +212,11 @@ pub(crate) const CLUSTER_ROLE_BINDING: Printer = Printer::new(
 );
 
 fn format_role_binding(object: &Value, now: Timestamp) -> Vec<Value> {
-    let role = format!("{}/{}", text(&object["roleRef"]["kind"], ""), text(&object["roleRef"]["name"], ""));
+    let role = format!(
+        "{}/{}",
+        text(&object["roleRef"]["kind"], ""),
+        text(&object["roleRef"]["name"], "")
+    );
     vec![
         json!(meta::name(object)),
         json!(role),
@@ -151,13 +228,18 @@ fn format_role_binding(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn count_keys(object: &Value, fields: &[&str]) -> Value {
-    let count: usize = fields.iter().map(|field| object[*field].as_object().map_or(0, Map::len)).sum();
+    let count: usize =
+        fields.iter().map(|field| object[*field].as_object().map_or(0, Map::len)).sum();
     json!(count)
 }
 
 /// Returns the comma-separated names of a binding's subjects of one kind.
 fn subjects(binding: &Value, kind: &str) -> Value {
-    let subjects = binding["subjects"].as_array().into_iter().flatten().filter(|subject| subject["kind"] == kind);
+    let subjects = binding["subjects"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|subject| subject["kind"] == kind);
     let names: Vec<String> = subjects
         .map(|subject| match text(&subject["namespace"], "") {
             "" => text(&subject["name"], "").to_owned(),
@@ -176,10 +258,14 @@ fn quota(object: &Value) -> (String, String) {
         .map(|(name, amount)| (name, amount.as_str().unwrap_or_default()))
         .collect();
     hard.sort();
-    let (limits, requests): (Vec<_>, Vec<_>) = hard.into_iter().partition(|(name, _)| name.starts_with("limits."));
+    let (limits, requests): (Vec<_>, Vec<_>) =
+        hard.into_iter().partition(|(name, _)| name.starts_with("limits."));
     let print = |rows: Vec<(&Text, &str)>| {
         let used = |name: &str| object["status"]["used"][name].as_str().unwrap_or("0").to_owned();
-        rows.into_iter().map(|(name, amount)| format!("{name}: {}/{amount}", used(name))).collect::<Vec<_>>().join(", ")
+        rows.into_iter()
+            .map(|(name, amount)| format!("{name}: {}/{amount}", used(name)))
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     (print(requests), print(limits))
 }

@@ -1,9 +1,10 @@
 //! Table output for PersistentVolumeClaims, PersistentVolumes and StorageClasses.
 
-use super::{AGE, Column, NAME, age_cell, text};
-use crate::{admission::storage_class::is_default, meta};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
+
+use super::{AGE, Column, NAME, age_cell, text};
+use crate::{admission::storage_class::is_default, meta};
 
 const UNSET: &str = "<unset>";
 
@@ -23,7 +24,12 @@ pub(super) const VOLUME: &[Column] = &[
     NAME,
     ("Capacity", "string", false, "io.k8s.api.core.v1.PersistentVolumeSpec#capacity"),
     ("Access Modes", "string", false, "io.k8s.api.core.v1.PersistentVolumeSpec#accessModes"),
-    ("Reclaim Policy", "string", false, "io.k8s.api.core.v1.PersistentVolumeSpec#persistentVolumeReclaimPolicy"),
+    (
+        "Reclaim Policy",
+        "string",
+        false,
+        "io.k8s.api.core.v1.PersistentVolumeSpec#persistentVolumeReclaimPolicy",
+    ),
     ("Status", "string", false, "io.k8s.api.core.v1.PersistentVolumeStatus#phase"),
     ("Claim", "string", false, "io.k8s.api.core.v1.PersistentVolumeSpec#claimRef"),
     ("StorageClass", "string", false, "StorageClass of the pv"),
@@ -38,7 +44,12 @@ pub(super) const CLASS: &[Column] = &[
     ("Provisioner", "string", false, "io.k8s.api.storage.v1.StorageClass#provisioner"),
     ("ReclaimPolicy", "string", false, "io.k8s.api.storage.v1.StorageClass#reclaimPolicy"),
     ("VolumeBindingMode", "string", false, "io.k8s.api.storage.v1.StorageClass#volumeBindingMode"),
-    ("AllowVolumeExpansion", "string", false, "io.k8s.api.storage.v1.StorageClass#allowVolumeExpansion"),
+    (
+        "AllowVolumeExpansion",
+        "string",
+        false,
+        "io.k8s.api.storage.v1.StorageClass#allowVolumeExpansion",
+    ),
     AGE,
 ];
 
@@ -106,8 +117,14 @@ pub(super) fn class(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Abbreviates access modes in upstream's order, such as `RWO,ROX`.
 fn access_modes(modes: &Value) -> String {
-    let names: Vec<&str> = modes.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let short = [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
+    let names: Vec<&str> =
+        modes.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let short = [
+        ("ReadWriteOnce", "RWO"),
+        ("ReadOnlyMany", "ROX"),
+        ("ReadWriteMany", "RWX"),
+        ("ReadWriteOncePod", "RWOP"),
+    ];
     let short = short.iter().filter(|(mode, _)| names.contains(mode)).map(|(_, short)| *short);
     short.collect::<Vec<_>>().join(",")
 }

@@ -1,12 +1,13 @@
 //! Validates ConfigMaps and Secrets. Errors never include data values.
 
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use piecework_json::{Map, Value, json};
+
 use super::meta::{
     fields::{entries, is_present, text},
     metadata::IMMUTABLE,
 };
 use crate::{names, status::FieldError};
-use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
-use piecework_json::{Map, Value, json};
 
 /// Maximum total size of the values in a ConfigMap or Secret.
 const MAX_BYTES: usize = 1024 * 1024;
@@ -18,9 +19,17 @@ pub fn validate_config_map(object: &Value, old: Option<&Value>, errors: &mut Vec
     for field in ["data", "binaryData"] {
         validate_keys(object, field, errors);
         for (key, value) in entries(&object[field]) {
-            bytes += if field == "data" { value.as_str().map_or(0, str::len) } else { decoded_len(value, field, key, errors) };
+            bytes += if field == "data" {
+                value.as_str().map_or(0, str::len)
+            } else {
+                decoded_len(value, field, key, errors)
+            };
             if field == "data" && is_present(&object["binaryData"], key) {
-                errors.push(FieldError::invalid(format!("data[{key}]"), key.as_str(), "duplicate of key present in binaryData"));
+                errors.push(FieldError::invalid(
+                    format!("data[{key}]"),
+                    key.as_str(),
+                    "duplicate of key present in binaryData",
+                ));
             }
         }
     }
@@ -48,14 +57,18 @@ pub fn validate_secret(object: &Value, old: Option<&Value>, errors: &mut Vec<Fie
         }
     };
     match text(object, "type") {
-        "kubernetes.io/dockerconfigjson" => validate_credentials(object, ".dockerconfigjson", errors),
+        "kubernetes.io/dockerconfigjson" => {
+            validate_credentials(object, ".dockerconfigjson", errors)
+        }
         "kubernetes.io/dockercfg" => validate_credentials(object, ".dockercfg", errors),
         // For this type, an empty value counts as missing.
         "kubernetes.io/ssh-auth" if text(&object["data"], "ssh-privatekey").is_empty() => {
             errors.push(FieldError::required("data[ssh-privatekey]", ""));
         }
         "kubernetes.io/tls" => ["tls.crt", "tls.key"].into_iter().for_each(require),
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => ["username", "password"].into_iter().for_each(require),
+        "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
+            ["username", "password"].into_iter().for_each(require)
+        }
         "kubernetes.io/service-account-token" => {
             let name = "kubernetes.io/service-account.name";
             if text(&object["metadata"]["annotations"], name).is_empty() {
@@ -72,15 +85,24 @@ fn validate_credentials(secret: &Value, key: &str, errors: &mut Vec<FieldError>)
     if !is_present(&secret["data"], key) {
         return errors.push(FieldError::required(path, ""));
     }
-    let content = BASE64.decode(secret["data"][key].as_str().unwrap_or_default()).unwrap_or_default();
+    let content =
+        BASE64.decode(secret["data"][key].as_str().unwrap_or_default()).unwrap_or_default();
     if serde_json::from_slice::<Map>(&content).is_err() {
-        errors.push(FieldError::invalid(path, "<secret contents redacted>", "must be a JSON object"));
+        errors.push(FieldError::invalid(
+            path,
+            "<secret contents redacted>",
+            "must be a JSON object",
+        ));
     }
 }
 
 fn validate_keys(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
     for (key, _) in entries(&object[field]) {
-        errors.extend(names::config_key(key).into_iter().map(|error| FieldError::invalid(format!("{field}[{key}]"), key.as_str(), error)));
+        errors.extend(
+            names::config_key(key)
+                .into_iter()
+                .map(|error| FieldError::invalid(format!("{field}[{key}]"), key.as_str(), error)),
+        );
     }
 }
 
@@ -88,7 +110,11 @@ fn decoded_len(value: &Value, field: &str, key: &str, errors: &mut Vec<FieldErro
     match BASE64.decode(value.as_str().unwrap_or_default()) {
         Ok(bytes) => bytes.len(),
         Err(error) => {
-            errors.push(FieldError::invalid(format!("{field}[{key}]"), "<not shown>", format!("must be base64: {error}")));
+            errors.push(FieldError::invalid(
+                format!("{field}[{key}]"),
+                "<not shown>",
+                format!("must be base64: {error}"),
+            ));
             0
         }
     }
@@ -101,14 +127,25 @@ fn validate_size(bytes: usize, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Rejects changes to an object marked `immutable`, including clearing that flag.
-fn validate_immutable(object: &Value, old: Option<&Value>, fields: &[&str], errors: &mut Vec<FieldError>) {
+fn validate_immutable(
+    object: &Value,
+    old: Option<&Value>,
+    fields: &[&str],
+    errors: &mut Vec<FieldError>,
+) {
     let Some(old) = old.filter(|old| old["immutable"] == json!(true)) else { return };
     if object["immutable"] != true {
-        errors.push(FieldError::forbidden("immutable", format!("{IMMUTABLE} when `immutable` is set")));
+        errors.push(FieldError::forbidden(
+            "immutable",
+            format!("{IMMUTABLE} when `immutable` is set"),
+        ));
     }
     for field in fields {
         if object[*field] != old[*field] {
-            errors.push(FieldError::forbidden(*field, format!("{IMMUTABLE} when `immutable` is set")));
+            errors.push(FieldError::forbidden(
+                *field,
+                format!("{IMMUTABLE} when `immutable` is set"),
+            ));
         }
     }
 }

@@ -1,17 +1,33 @@
 //! Valid objects and helpers for validation tests.
 #![allow(clippy::unwrap_used)]
 
-use crate::{defaults, kinds::by_kind, strategy};
 use piecework_json::{Value, json};
+
+use crate::{defaults, kinds::by_kind, strategy};
 
 /// Returns the example Job from the Jobs page, as the API server would store it.
 pub(crate) fn job() -> Value {
     prepare(
         "batch/v1",
         "Job",
-        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "pi", "namespace": "default", "uid": "U"},
-            "spec": {"backoffLimit": 4, "template": {"spec": {"restartPolicy": "Never",
-                "containers": [{"name": "pi", "image": "perl", "command": ["perl", "-Mbignum=bpi", "-wle", "print bpi(2000)"]}]}}}}),
+        json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"name": "pi", "namespace": "default", "uid": "U"},
+            "spec": {
+                "backoffLimit": 4,
+                "template": {
+                    "spec": {
+                        "restartPolicy": "Never",
+                        "containers": [{
+                            "name": "pi",
+                            "image": "perl",
+                            "command": ["perl", "-Mbignum=bpi", "-wle", "print bpi(2000)"],
+                        }],
+                    },
+                },
+            },
+        }),
     )
 }
 
@@ -20,9 +36,28 @@ pub(crate) fn cron_job() -> Value {
     prepare(
         "batch/v1",
         "CronJob",
-        json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "hello", "namespace": "default", "uid": "U"},
-            "spec": {"schedule": "* * * * *", "jobTemplate": {"spec": {"template": {"spec": {"restartPolicy": "OnFailure",
-                "containers": [{"name": "hello", "image": "busybox:1.28", "command": ["date"]}]}}}}}}),
+        json!({
+            "apiVersion": "batch/v1",
+            "kind": "CronJob",
+            "metadata": {"name": "hello", "namespace": "default", "uid": "U"},
+            "spec": {
+                "schedule": "* * * * *",
+                "jobTemplate": {
+                    "spec": {
+                        "template": {
+                            "spec": {
+                                "restartPolicy": "OnFailure",
+                                "containers": [{
+                                    "name": "hello",
+                                    "image": "busybox:1.28",
+                                    "command": ["date"],
+                                }],
+                            },
+                        },
+                    },
+                },
+            },
+        }),
     )
 }
 
@@ -31,8 +66,12 @@ pub(crate) fn pod() -> Value {
     prepare(
         "v1",
         "Pod",
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default", "uid": "U"},
-            "spec": {"containers": [{"name": "c", "image": "busybox:1"}]}}),
+        json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "p", "namespace": "default", "uid": "U"},
+            "spec": {"containers": [{"name": "c", "image": "busybox:1"}]},
+        }),
     )
 }
 
@@ -48,9 +87,11 @@ pub(crate) fn prepare(api_version: &str, kind: &str, mut object: Value) -> Value
 pub(crate) fn with(mut object: Value, changes: &[(&str, Value)]) -> Value {
     for (pointer, value) in changes {
         let (parent, field) = pointer.rsplit_once('/').unwrap();
-        let parent = parent.split('/').skip(1).fold(&mut object, |current, name| match name.parse::<usize>() {
-            Ok(index) if current.is_array() => &mut current[index],
-            _ => &mut current[name],
+        let parent = parent.split('/').skip(1).fold(&mut object, |current, name| {
+            match name.parse::<usize>() {
+                Ok(index) if current.is_array() => &mut current[index],
+                _ => &mut current[name],
+            }
         });
         if value.is_null() {
             parent.as_object_mut().map(|map| map.remove(field));
@@ -68,6 +109,7 @@ pub(crate) fn error_strings(errors: Vec<crate::status::FieldError>) -> Vec<Strin
 
 /// Asserts that the errors match the expected prefixes one to one.
 pub(crate) fn assert_errors(actual: Vec<String>, expected: &[&str], case: &str) {
-    let matches = actual.len() == expected.len() && actual.iter().zip(expected).all(|(f, e)| f.starts_with(e));
+    let matches = actual.len() == expected.len()
+        && actual.iter().zip(expected).all(|(f, e)| f.starts_with(e));
     assert!(matches, "{case}\nfound {actual:#?}\nexpected {expected:#?}");
 }

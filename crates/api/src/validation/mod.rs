@@ -13,15 +13,16 @@ pub(crate) mod policy;
 pub(crate) mod rbac;
 pub(crate) mod storage;
 
-pub use crate::status::MAX_REPORTED_ERRORS;
-pub use batch::indexes;
-pub use meta::{list_limits::check_list_limits, metadata::MAX_ANNOTATIONS_BYTES};
+use std::collections::BTreeSet;
 
-use crate::{kind::Kind, status::FieldError, supported};
+pub use batch::indexes;
 use cluster::certificate_signing_request;
 use meta::metadata;
+pub use meta::{list_limits::check_list_limits, metadata::MAX_ANNOTATIONS_BYTES};
 use piecework_json::Value;
-use std::collections::BTreeSet;
+
+pub use crate::status::MAX_REPORTED_ERRORS;
+use crate::{kind::Kind, status::FieldError, supported};
 
 /// Validates a new object and rejects unsupported fields.
 pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
@@ -76,7 +77,10 @@ pub fn finalize_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError>
     metadata::validate(kind, new, Some(old), &mut errors);
     metadata::validate_update(kind, new, old, &mut errors);
     for (index, name) in new["spec"]["finalizers"].as_array().into_iter().flatten().enumerate() {
-        errors.extend(metadata::validate_finalizer_name(name.as_str().unwrap_or_default(), &format!("spec.finalizers[{index}]")));
+        errors.extend(metadata::validate_finalizer_name(
+            name.as_str().unwrap_or_default(),
+            &format!("spec.finalizers[{index}]"),
+        ));
     }
     dedup_errors(errors)
 }
@@ -92,7 +96,9 @@ pub fn ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError
     pod::ephemeral::validate_update(&new["spec"], &old["spec"], &mut errors);
     errors.extend(supported::check_object(kind, new));
     // Ignore errors in fields that this subresource cannot change.
-    errors.retain(|error| error.path.starts_with("spec.ephemeralContainers") || error.path.starts_with("metadata."));
+    errors.retain(|error| {
+        error.path.starts_with("spec.ephemeralContainers") || error.path.starts_with("metadata.")
+    });
     dedup_errors(errors)
 }
 
@@ -116,7 +122,11 @@ pub fn binding_update(pod: &Value, old: &Value) -> Vec<FieldError> {
 /// Removes duplicate errors and caps their number.
 fn dedup_errors(errors: Vec<FieldError>) -> Vec<FieldError> {
     let mut seen = BTreeSet::new();
-    errors.into_iter().filter(|error| seen.insert(error.to_string())).take(MAX_REPORTED_ERRORS).collect()
+    errors
+        .into_iter()
+        .filter(|error| seen.insert(error.to_string()))
+        .take(MAX_REPORTED_ERRORS)
+        .collect()
 }
 
 #[cfg(test)]

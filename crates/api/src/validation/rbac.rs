@@ -1,11 +1,12 @@
 //! Validates RBAC roles and bindings. The API server checks for privilege escalation separately.
 
+use piecework_json::Value;
+
 use super::meta::{
-    fields::{list, one_of, is_present, text},
+    fields::{is_present, list, one_of, text},
     metadata,
 };
 use crate::{kind::Scope, names, status::FieldError};
-use piecework_json::Value;
 
 /// API group of roles and of User and Group subjects.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -24,22 +25,37 @@ pub fn validate_role(scope: Scope, role: &Value, errors: &mut Vec<FieldError>) {
             ));
         }
         for (index, selector) in selectors.iter().enumerate() {
-            metadata::validate_selector(selector, &format!("aggregationRule.clusterRoleSelectors[{index}]"), errors);
+            metadata::validate_selector(
+                selector,
+                &format!("aggregationRule.clusterRoleSelectors[{index}]"),
+                errors,
+            );
         }
     }
 }
 
 fn validate_rule(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldError>) {
     if list(rule, "verbs").is_empty() {
-        errors.push(FieldError::required(format!("{path}.verbs"), "verbs must contain at least one value"));
+        errors.push(FieldError::required(
+            format!("{path}.verbs"),
+            "verbs must contain at least one value",
+        ));
     }
-    let (groups, resources, names, urls) =
-        (list(rule, "apiGroups"), list(rule, "resources"), list(rule, "resourceNames"), list(rule, "nonResourceURLs"));
+    let (groups, resources, names, urls) = (
+        list(rule, "apiGroups"),
+        list(rule, "resources"),
+        list(rule, "resourceNames"),
+        list(rule, "nonResourceURLs"),
+    );
     if !urls.is_empty() {
         let urls = rule["nonResourceURLs"].clone();
         if namespaced {
             let message = "namespaced rules cannot apply to non-resource URLs";
-            errors.push(FieldError::invalid(format!("{path}.nonResourceURLs"), urls.clone(), message));
+            errors.push(FieldError::invalid(
+                format!("{path}.nonResourceURLs"),
+                urls.clone(),
+                message,
+            ));
         }
         if !(groups.is_empty() && resources.is_empty() && names.is_empty()) {
             errors.push(FieldError::invalid(
@@ -51,30 +67,55 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<Fi
         return;
     }
     if groups.is_empty() {
-        errors.push(FieldError::required(format!("{path}.apiGroups"), "resource rules must supply at least one api group"));
+        errors.push(FieldError::required(
+            format!("{path}.apiGroups"),
+            "resource rules must supply at least one api group",
+        ));
     }
     if resources.is_empty() {
-        errors.push(FieldError::required(format!("{path}.resources"), "resource rules must supply at least one resource"));
+        errors.push(FieldError::required(
+            format!("{path}.resources"),
+            "resource rules must supply at least one resource",
+        ));
     }
 }
 
 /// Validates a RoleBinding or ClusterRoleBinding.
-pub fn validate_binding(scope: Scope, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+pub fn validate_binding(
+    scope: Scope,
+    new: &Value,
+    old: Option<&Value>,
+    errors: &mut Vec<FieldError>,
+) {
     let reference = &new["roleRef"];
     if text(reference, "apiGroup") != GROUP {
-        errors.push(FieldError::not_supported("roleRef.apiGroup", text(reference, "apiGroup"), &[GROUP]));
+        errors.push(FieldError::not_supported(
+            "roleRef.apiGroup",
+            text(reference, "apiGroup"),
+            &[GROUP],
+        ));
     }
-    let kinds: &[&str] = if scope == Scope::Namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
+    let kinds: &[&str] =
+        if scope == Scope::Namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     match text(reference, "kind") {
         "" => errors.push(FieldError::not_supported("roleRef.kind", "", kinds)),
         _ => one_of(reference, "roleRef", "kind", kinds, errors),
     }
     match text(reference, "name") {
         "" => errors.push(FieldError::required("roleRef.name", "")),
-        name => errors.extend(names::path_segment(name).into_iter().map(|message| FieldError::invalid("roleRef.name", name, message))),
+        name => errors.extend(
+            names::path_segment(name)
+                .into_iter()
+                .map(|message| FieldError::invalid("roleRef.name", name, message)),
+        ),
     }
     for (index, subject) in list(new, "subjects").iter().enumerate() {
-        self::validate_subject(subject, scope == Scope::Namespaced, &format!("subjects[{index}]"), errors);
+        self::validate_subject(
+            subject,
+            scope == Scope::Namespaced,
+            &format!("subjects[{index}]"),
+            errors,
+        );
     }
     if old.is_some_and(|old| old["roleRef"] != *reference) {
         errors.push(FieldError::invalid("roleRef", reference.clone(), "cannot change roleRef"));
@@ -89,7 +130,11 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str, errors: &mut 
     match text(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {
-                errors.extend(names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(format!("{path}.name"), name, message)));
+                errors.extend(
+                    names::dns_subdomain(name)
+                        .into_iter()
+                        .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
+                );
             }
             if !group.is_empty() {
                 errors.push(FieldError::not_supported(format!("{path}.apiGroup"), group, &[""]));
@@ -100,23 +145,31 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str, errors: &mut 
         }
         kind @ ("User" | "Group") => {
             if name.is_empty() {
-                errors.push(FieldError::invalid(format!("{path}.name"), "", format!("{} name cannot be empty", kind.to_lowercase())));
+                errors.push(FieldError::invalid(
+                    format!("{path}.name"),
+                    "",
+                    format!("{} name cannot be empty", kind.to_lowercase()),
+                ));
             }
             if group != GROUP {
                 errors.push(FieldError::not_supported(format!("{path}.apiGroup"), group, &[GROUP]));
             }
         }
-        other => errors.push(FieldError::not_supported(format!("{path}.kind"), other, &["ServiceAccount", "User", "Group"])),
+        other => errors.push(FieldError::not_supported(
+            format!("{path}.kind"),
+            other,
+            &["ServiceAccount", "User", "Group"],
+        )),
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::validation::create;
-    use crate::{defaults, kinds};
     use piecework_json::json;
+
+    use super::*;
+    use crate::{defaults, kinds, validation::create};
 
     fn check(kind: &str, mut fields: Value) -> String {
         let kind = kinds::by_kind("rbac.authorization.k8s.io/v1", kind).unwrap();
@@ -132,18 +185,40 @@ mod tests {
     fn validates_roles() {
         let cases = [
             ("Role", json!({}), ""),
-            ("Role", json!({"rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}]}), ""),
-            ("Role", json!({"rules": [{"verbs": [], "apiGroups": [""], "resources": ["pods"]}]}), "rules[0].verbs"),
-            ("Role", json!({"rules": [{"verbs": ["get"]}]}), "rules[0].apiGroups rules[0].resources"),
-            ("Role", json!({"rules": [{"verbs": ["get"], "nonResourceURLs": ["/x"]}]}), "rules[0].nonResourceURLs"),
+            (
+                "Role",
+                json!({"rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}]}),
+                "",
+            ),
+            (
+                "Role",
+                json!({"rules": [{"verbs": [], "apiGroups": [""], "resources": ["pods"]}]}),
+                "rules[0].verbs",
+            ),
+            (
+                "Role",
+                json!({"rules": [{"verbs": ["get"]}]}),
+                "rules[0].apiGroups rules[0].resources",
+            ),
+            (
+                "Role",
+                json!({"rules": [{"verbs": ["get"], "nonResourceURLs": ["/x"]}]}),
+                "rules[0].nonResourceURLs",
+            ),
             ("ClusterRole", json!({"rules": [{"verbs": ["get"], "nonResourceURLs": ["/x"]}]}), ""),
             (
                 "ClusterRole",
-                json!({"rules": [{"verbs": ["get"], "nonResourceURLs": ["/x"], "resources": ["pods"]}]}),
+                json!({
+                    "rules": [{"verbs": ["get"], "nonResourceURLs": ["/x"], "resources": ["pods"]}],
+                }),
                 "rules[0].nonResourceURLs",
             ),
             ("ClusterRole", json!({"aggregationRule": {}}), "aggregationRule.clusterRoleSelectors"),
-            ("ClusterRole", json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]}}), ""),
+            (
+                "ClusterRole",
+                json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]}}),
+                "",
+            ),
         ];
         for (kind, fields, expected) in cases {
             assert_eq!(check(kind, fields.clone()), expected, "{fields}");
@@ -154,19 +229,53 @@ mod tests {
     fn validates_bindings() {
         let cluster = || json!({"kind": "ClusterRole", "name": "view"});
         let cases = [
-            ("RoleBinding", json!({"roleRef": cluster(), "subjects": [{"kind": "User", "name": "bob"}]}), ""),
-            ("RoleBinding", json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": [{"kind": "ServiceAccount", "name": "a"}]}), ""),
-            ("ClusterRoleBinding", json!({"roleRef": {"kind": "Role", "name": "r"}}), "roleRef.kind"),
-            ("ClusterRoleBinding", json!({"roleRef": {"kind": "ClusterRole"}}), "roleRef.name"),
-            ("ClusterRoleBinding", json!({"roleRef": {"kind": "ClusterRole", "name": "a/b"}}), "roleRef.name"),
-            ("ClusterRoleBinding", json!({"roleRef": {"kind": "ClusterRole", "name": "a", "apiGroup": "x"}}), "roleRef.apiGroup"),
+            (
+                "RoleBinding",
+                json!({"roleRef": cluster(), "subjects": [{"kind": "User", "name": "bob"}]}),
+                "",
+            ),
+            (
+                "RoleBinding",
+                json!({
+                    "roleRef": {"kind": "Role", "name": "r"},
+                    "subjects": [{"kind": "ServiceAccount", "name": "a"}],
+                }),
+                "",
+            ),
             (
                 "ClusterRoleBinding",
-                json!({"roleRef": cluster(), "subjects": [{"kind": "ServiceAccount", "name": "a"}]}),
+                json!({"roleRef": {"kind": "Role", "name": "r"}}),
+                "roleRef.kind",
+            ),
+            ("ClusterRoleBinding", json!({"roleRef": {"kind": "ClusterRole"}}), "roleRef.name"),
+            (
+                "ClusterRoleBinding",
+                json!({"roleRef": {"kind": "ClusterRole", "name": "a/b"}}),
+                "roleRef.name",
+            ),
+            (
+                "ClusterRoleBinding",
+                json!({"roleRef": {"kind": "ClusterRole", "name": "a", "apiGroup": "x"}}),
+                "roleRef.apiGroup",
+            ),
+            (
+                "ClusterRoleBinding",
+                json!({
+                    "roleRef": cluster(),
+                    "subjects": [{"kind": "ServiceAccount", "name": "a"}],
+                }),
                 "subjects[0].namespace",
             ),
-            ("ClusterRoleBinding", json!({"roleRef": cluster(), "subjects": [{"kind": "Robot", "name": "a"}]}), "subjects[0].kind"),
-            ("ClusterRoleBinding", json!({"roleRef": cluster(), "subjects": [{"kind": "User"}]}), "subjects[0].name subjects[0].name"),
+            (
+                "ClusterRoleBinding",
+                json!({"roleRef": cluster(), "subjects": [{"kind": "Robot", "name": "a"}]}),
+                "subjects[0].kind",
+            ),
+            (
+                "ClusterRoleBinding",
+                json!({"roleRef": cluster(), "subjects": [{"kind": "User"}]}),
+                "subjects[0].name subjects[0].name",
+            ),
         ];
         for (kind, fields, expected) in cases {
             assert_eq!(check(kind, fields.clone()), expected, "{fields}");
@@ -176,7 +285,12 @@ mod tests {
     #[test]
     fn role_ref_is_immutable() {
         let kind = kinds::by_kind("rbac.authorization.k8s.io/v1", "ClusterRoleBinding").unwrap();
-        let binding_to = |role: &str| json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": role, "apiGroup": GROUP}});
+        let binding_to = |role: &str| {
+            json!({
+                "metadata": {"name": "b"},
+                "roleRef": {"kind": "ClusterRole", "name": role, "apiGroup": GROUP},
+            })
+        };
         let mut errors = vec![];
         validate_binding(kind.scope, &binding_to("b"), Some(&binding_to("a")), &mut errors);
         assert_eq!(errors.iter().map(|error| error.path.as_str()).collect::<Vec<_>>(), ["roleRef"]);

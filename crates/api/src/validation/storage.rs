@@ -1,8 +1,10 @@
 //! Validates PersistentVolumeClaims, PersistentVolumes and StorageClasses.
 
+use piecework_json::{Value, json};
+
 use super::{
     meta::{
-        fields::{entries, list, one_of, is_present, check_format, text},
+        fields::{check_format, entries, is_present, list, one_of, text},
         metadata::{self, IMMUTABLE},
     },
     pod::placement,
@@ -13,7 +15,6 @@ use crate::{
     quantity::Quantity,
     status::FieldError,
 };
-use piecework_json::{Value, json};
 
 const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const POLICIES: &[&str] = &["Delete", "Recycle", "Retain"];
@@ -51,13 +52,16 @@ fn validate_claim_update(claim: &Value, old: &Value, errors: &mut Vec<FieldError
     validate_class_unchanged(claim, old, errors);
     let mut expected = old["spec"].clone();
     for field in ["volumeName", "storageClassName"] {
-        if text(&expected, field).is_empty() && (field == "volumeName" || expected[field].is_null()) {
+        if text(&expected, field).is_empty() && (field == "volumeName" || expected[field].is_null())
+        {
             expected[field] = spec[field].clone();
         }
     }
     let mut actual = spec.clone();
-    if claim["status"]["phase"] == "Bound" && !actual["resources"]["requests"]["storage"].is_null() {
-        actual["resources"]["requests"]["storage"] = old["spec"]["resources"]["requests"]["storage"].clone();
+    if claim["status"]["phase"] == "Bound" && !actual["resources"]["requests"]["storage"].is_null()
+    {
+        actual["resources"]["requests"]["storage"] =
+            old["spec"]["resources"]["requests"]["storage"].clone();
     }
     for value in [&mut expected, &mut actual] {
         if let Some(map) = value.as_object_mut() {
@@ -65,13 +69,21 @@ fn validate_claim_update(claim: &Value, old: &Value, errors: &mut Vec<FieldError
         }
     }
     if expected != actual {
-        let message = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
+        let message = "spec is immutable after creation except resources.requests and \
+             volumeAttributesClassName for bound claims";
         errors.push(FieldError::forbidden("spec", message));
     }
-    let amount = |value: &Value| value.as_str().and_then(|text| Quantity::parse(text).ok()).unwrap_or_default();
+    let amount = |value: &Value| {
+        value.as_str().and_then(|text| Quantity::parse(text).ok()).unwrap_or_default()
+    };
     let requested = amount(&spec["resources"]["requests"]["storage"]);
-    if requested < amount(&old["spec"]["resources"]["requests"]["storage"]) && requested <= amount(&old["status"]["capacity"]["storage"]) {
-        errors.push(FieldError::forbidden("spec.resources.requests.storage", "field can not be less than status.capacity"));
+    if requested < amount(&old["spec"]["resources"]["requests"]["storage"])
+        && requested <= amount(&old["status"]["capacity"]["storage"])
+    {
+        errors.push(FieldError::forbidden(
+            "spec.resources.requests.storage",
+            "field can not be less than status.capacity",
+        ));
     }
     validate_mode_unchanged(spec, &old["spec"], errors);
 }
@@ -79,9 +91,14 @@ fn validate_claim_update(claim: &Value, old: &Value, errors: &mut Vec<FieldError
 /// Rejects a change to the legacy class annotation that would change the effective class, which
 /// quotas depend on.
 pub fn validate_class_unchanged(claim: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let annotation = |claim: &Value| claim["metadata"]["annotations"][LEGACY_CLASS_ANNOTATION].clone();
+    let annotation =
+        |claim: &Value| claim["metadata"]["annotations"][LEGACY_CLASS_ANNOTATION].clone();
     if annotation(claim) != annotation(old) && class_name(claim) != class_name(old) {
-        errors.push(FieldError::invalid(format!("metadata.annotations[{LEGACY_CLASS_ANNOTATION}]"), annotation(claim), IMMUTABLE));
+        errors.push(FieldError::invalid(
+            format!("metadata.annotations[{LEGACY_CLASS_ANNOTATION}]"),
+            annotation(claim),
+            IMMUTABLE,
+        ));
     }
 }
 
@@ -111,12 +128,18 @@ pub fn validate_volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<Fie
     }
     one_of(spec, "spec", "persistentVolumeReclaimPolicy", POLICIES, errors);
     validate_node_affinity(&spec["nodeAffinity"], errors);
-    let sources: Vec<_> = entries(spec).filter(|(name, value)| !value.is_null() && is_source(name)).map(|(name, _)| name).collect();
+    let sources: Vec<_> = entries(spec)
+        .filter(|(name, value)| !value.is_null() && is_source(name))
+        .map(|(name, _)| name)
+        .collect();
     if sources.is_empty() {
         errors.push(FieldError::required("spec", "must specify a volume type"));
     }
     for extra in sources.iter().skip(1) {
-        errors.push(FieldError::forbidden(format!("spec.{extra}"), "may not specify more than 1 volume type"));
+        errors.push(FieldError::forbidden(
+            format!("spec.{extra}"),
+            "may not specify more than 1 volume type",
+        ));
     }
     for source in ["hostPath", "local"] {
         if is_present(spec, source) {
@@ -124,25 +147,45 @@ pub fn validate_volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<Fie
         }
     }
     if is_present(spec, "local") && spec["nodeAffinity"].is_null() {
-        errors.push(FieldError::required("spec.nodeAffinity", "Local volume requires node affinity"));
+        errors
+            .push(FieldError::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
     if is_present(spec, "hostPath") {
-        one_of(&spec["hostPath"], "spec.hostPath", "type", crate::validation::pod::volume::HOST_PATH_TYPES, errors);
+        one_of(
+            &spec["hostPath"],
+            "spec.hostPath",
+            "type",
+            crate::validation::pod::volume::HOST_PATH_TYPES,
+            errors,
+        );
     }
-    if spec["persistentVolumeReclaimPolicy"] == "Recycle" && is_root(text(&spec["hostPath"], "path")) {
-        errors.push(FieldError::forbidden("spec.persistentVolumeReclaimPolicy", "may not be 'recycle' for a hostPath mount of '/'"));
+    if spec["persistentVolumeReclaimPolicy"] == "Recycle"
+        && is_root(text(&spec["hostPath"], "path"))
+    {
+        errors.push(FieldError::forbidden(
+            "spec.persistentVolumeReclaimPolicy",
+            "may not be 'recycle' for a hostPath mount of '/'",
+        ));
     }
     check_format(spec, "spec", "storageClassName", names::dns_subdomain, errors);
     one_of(spec, "spec", "volumeMode", &["Block", "Filesystem"], errors);
     if let Some(old) = old {
         let source = |spec: &Value| {
-            entries(spec).filter(|(name, value)| !value.is_null() && is_source(name)).map(|(n, v)| json!([n, v])).collect::<Vec<_>>()
+            entries(spec)
+                .filter(|(name, value)| !value.is_null() && is_source(name))
+                .map(|(n, v)| json!([n, v]))
+                .collect::<Vec<_>>()
         };
         if source(spec) != source(&old["spec"]) {
-            errors.push(FieldError::forbidden("spec.persistentvolumesource", "spec.persistentvolumesource is immutable after creation"));
+            errors.push(FieldError::forbidden(
+                "spec.persistentvolumesource",
+                "spec.persistentvolumesource is immutable after creation",
+            ));
         }
         validate_mode_unchanged(spec, &old["spec"], errors);
-        if is_present(&old["spec"], "nodeAffinity") && spec["nodeAffinity"] != old["spec"]["nodeAffinity"] {
+        if is_present(&old["spec"], "nodeAffinity")
+            && spec["nodeAffinity"] != old["spec"]["nodeAffinity"]
+        {
             let message = format!("{IMMUTABLE}, except for updating from beta label to GA");
             errors.push(FieldError::invalid("nodeAffinity", spec["nodeAffinity"].clone(), message));
         }
@@ -159,10 +202,18 @@ fn validate_node_affinity(affinity: &Value, errors: &mut Vec<FieldError>) {
     if affinity["required"].is_null() {
         errors.push(FieldError::required(PATH, "must specify required node constraints"));
     } else if terms.is_empty() {
-        errors.push(FieldError::required(format!("{PATH}.nodeSelectorTerms"), "must have at least one node selector term"));
+        errors.push(FieldError::required(
+            format!("{PATH}.nodeSelectorTerms"),
+            "must have at least one node selector term",
+        ));
     }
     for (index, term) in terms.iter().enumerate() {
-        placement::validate_node_term(term, true, &format!("{PATH}.nodeSelectorTerms[{index}]"), errors);
+        placement::validate_node_term(
+            term,
+            true,
+            &format!("{PATH}.nodeSelectorTerms[{index}]"),
+            errors,
+        );
     }
 }
 
@@ -174,11 +225,16 @@ pub fn validate_class(class: &Value, old: Option<&Value>, errors: &mut Vec<Field
         errors.push(FieldError::required("provisioner", ""));
     } else {
         let messages = names::qualified_name(&provisioner.to_lowercase());
-        errors.extend(messages.into_iter().map(|message| FieldError::invalid("provisioner", provisioner, message)));
+        errors.extend(
+            messages
+                .into_iter()
+                .map(|message| FieldError::invalid("provisioner", provisioner, message)),
+        );
     }
     let parameters = entries(&class["parameters"]);
-    let (count, bytes) =
-        parameters.fold((0, 0), |(count, bytes), (key, value)| (count + 1, bytes + key.len() + value.as_str().map_or(0, str::len)));
+    let (count, bytes) = parameters.fold((0, 0), |(count, bytes), (key, value)| {
+        (count + 1, bytes + key.len() + value.as_str().map_or(0, str::len))
+    });
     if count > MAX_PARAMETERS {
         errors.push(FieldError::too_long("parameters", MAX_PARAMETERS));
     } else if bytes > MAX_PARAMETER_BYTES {
@@ -187,19 +243,43 @@ pub fn validate_class(class: &Value, old: Option<&Value>, errors: &mut Vec<Field
     one_of(class, "", "reclaimPolicy", CLASS_POLICIES, errors);
     one_of(class, "", "volumeBindingMode", &["Immediate", "WaitForFirstConsumer"], errors);
     let unsupported = [
-        (class["allowVolumeExpansion"] == true, "allowVolumeExpansion", "piecework does not resize volumes"),
-        (!list(class, "mountOptions").is_empty(), "mountOptions", "piecework does not support mount options"),
-        (!list(class, "allowedTopologies").is_empty(), "allowedTopologies", "piecework provisions volumes only on the server's host"),
+        (
+            class["allowVolumeExpansion"] == true,
+            "allowVolumeExpansion",
+            "piecework does not resize volumes",
+        ),
+        (
+            !list(class, "mountOptions").is_empty(),
+            "mountOptions",
+            "piecework does not support mount options",
+        ),
+        (
+            !list(class, "allowedTopologies").is_empty(),
+            "allowedTopologies",
+            "piecework provisions volumes only on the server's host",
+        ),
     ];
-    errors.extend(unsupported.into_iter().filter(|(used, ..)| *used).map(|(_, field, message)| FieldError::forbidden(field, message)));
+    errors.extend(
+        unsupported
+            .into_iter()
+            .filter(|(used, ..)| *used)
+            .map(|(_, field, message)| FieldError::forbidden(field, message)),
+    );
     if let Some(old) = old {
         for field in ["parameters", "provisioner", "reclaimPolicy"] {
             if class[field] != old[field] {
-                errors.push(FieldError::forbidden(field, format!("updates to {field} are forbidden.")));
+                errors.push(FieldError::forbidden(
+                    field,
+                    format!("updates to {field} are forbidden."),
+                ));
             }
         }
         if class["volumeBindingMode"] != old["volumeBindingMode"] {
-            errors.push(FieldError::invalid("volumeBindingMode", class["volumeBindingMode"].clone(), IMMUTABLE));
+            errors.push(FieldError::invalid(
+                "volumeBindingMode",
+                class["volumeBindingMode"].clone(),
+                IMMUTABLE,
+            ));
         }
     }
 }
@@ -236,18 +316,24 @@ fn validate_path(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 fn validate_access_modes(spec: &Value, errors: &mut Vec<FieldError>) {
     let modes = list(spec, "accessModes");
-    for mode in modes.iter().filter(|mode| !mode.as_str().is_some_and(|mode| MODES.contains(&mode))) {
+    for mode in modes.iter().filter(|mode| !mode.as_str().is_some_and(|mode| MODES.contains(&mode)))
+    {
         errors.push(FieldError::not_supported("spec.accessModes", mode.clone(), MODES));
     }
     if modes.len() > 1 && modes.iter().any(|mode| mode == "ReadWriteOncePod") {
-        errors.push(FieldError::forbidden("spec.accessModes", "may not use ReadWriteOncePod with other access modes"));
+        errors.push(FieldError::forbidden(
+            "spec.accessModes",
+            "may not use ReadWriteOncePod with other access modes",
+        ));
     }
 }
 
 fn validate_positive(amount: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match Quantity::parse(amount.as_str().unwrap_or_default()) {
         Err(message) => errors.push(FieldError::invalid(path, amount.clone(), message.to_string())),
-        Ok(parsed) if parsed <= Quantity::default() => errors.push(FieldError::invalid(path, amount.clone(), "must be greater than zero")),
+        Ok(parsed) if parsed <= Quantity::default() => {
+            errors.push(FieldError::invalid(path, amount.clone(), "must be greater than zero"))
+        }
         Ok(_) => {}
     }
 }

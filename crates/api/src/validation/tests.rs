@@ -1,35 +1,59 @@
 //! Tests for the validation of metadata and the simpler kinds.
 #![allow(clippy::unwrap_used)]
 
-use super::{
-    create,
-    fixtures::{assert_errors, prepare, error_strings, with},
-    check_api_rules, update,
-};
-use crate::kinds::{by_kind, kinds};
 use piecework_json::{Value, json};
 use proptest::prelude::*;
 
+use super::{
+    check_api_rules, create,
+    fixtures::{assert_errors, error_strings, prepare, with},
+    update,
+};
+use crate::kinds::{by_kind, kinds};
+
 fn config_map() -> Value {
-    prepare("v1", "ConfigMap", json!({"metadata": {"name": "c", "namespace": "default", "uid": "U"}, "data": {"a": "1"}}))
+    prepare(
+        "v1",
+        "ConfigMap",
+        json!({"metadata": {"name": "c", "namespace": "default", "uid": "U"}, "data": {"a": "1"}}),
+    )
 }
 
 #[test]
 fn metadata_on_create() {
-    let owner = |name: &str| json!({"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": "1", "controller": true});
+    let owner = |name: &str| {
+        json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "name": name,
+            "uid": "1",
+            "controller": true,
+        })
+    };
     let rows: Vec<(&str, Value, Vec<&str>)> = vec![
         ("/metadata/name", json!("a.b-c"), vec![]),
-        ("/metadata/name", json!("A"), vec!["metadata.name: Invalid value: \"A\": a lowercase RFC 1123 subdomain"]),
+        (
+            "/metadata/name",
+            json!("A"),
+            vec!["metadata.name: Invalid value: \"A\": a lowercase RFC 1123 subdomain"],
+        ),
         ("/metadata/name", json!("a".repeat(254)), vec!["metadata.name: Invalid"]),
         ("/metadata/generateName", json!("ok-"), vec![]),
         ("/metadata/generateName", json!("a".repeat(253)), vec![]),
         ("/metadata/generateName", json!("-"), vec!["metadata.generateName: Invalid"]),
         ("/metadata/generateName", json!("Bad-"), vec!["metadata.generateName: Invalid"]),
-        ("/metadata/namespace", json!("a.b"), vec!["metadata.namespace: Invalid value: \"a.b\": must not contain dots"]),
+        (
+            "/metadata/namespace",
+            json!("a.b"),
+            vec!["metadata.namespace: Invalid value: \"a.b\": must not contain dots"],
+        ),
         (
             "/metadata/labels",
             json!({"a b": "c", "d": "e f"}),
-            vec!["metadata.labels: Invalid value: \"a b\"", "metadata.labels: Invalid value: \"e f\""],
+            vec![
+                "metadata.labels: Invalid value: \"a b\"",
+                "metadata.labels: Invalid value: \"e f\"",
+            ],
         ),
         ("/metadata/annotations", json!({"Example.com/A": "any text\n"}), vec![]),
         ("/metadata/annotations", json!({"a b": ""}), vec!["metadata.annotations: Invalid"]),
@@ -40,10 +64,22 @@ fn metadata_on_create() {
         ),
         ("/metadata/annotations", json!({"a": "x".repeat(256 * 1024 - 1)}), vec![]),
         ("/metadata/finalizers", json!(["orphan", "a.io/b"]), vec![]),
-        ("/metadata/finalizers", json!(["plain"]), vec!["metadata.finalizers[0]: Invalid value: \"plain\": name is neither"]),
-        ("/metadata/finalizers", json!(["orphan", "foregroundDeletion"]), vec!["metadata.finalizers: Invalid"]),
+        (
+            "/metadata/finalizers",
+            json!(["plain"]),
+            vec!["metadata.finalizers[0]: Invalid value: \"plain\": name is neither"],
+        ),
+        (
+            "/metadata/finalizers",
+            json!(["orphan", "foregroundDeletion"]),
+            vec!["metadata.finalizers: Invalid"],
+        ),
         ("/metadata/ownerReferences", json!([owner("a")]), vec![]),
-        ("/metadata/ownerReferences", json!([owner("a"), owner("b")]), vec!["metadata.ownerReferences: Invalid"]),
+        (
+            "/metadata/ownerReferences",
+            json!([owner("a"), owner("b")]),
+            vec!["metadata.ownerReferences: Invalid"],
+        ),
         (
             "/metadata/ownerReferences",
             json!([{"apiVersion": "v1", "kind": "Event", "name": "e", "uid": "1"}]),
@@ -53,7 +89,8 @@ fn metadata_on_create() {
             "/metadata/ownerReferences",
             json!([{"apiVersion": "", "kind": "Job", "name": "", "uid": ""}]),
             vec![
-                "metadata.ownerReferences.apiVersion: Invalid value: \"\": version must not be empty",
+                "metadata.ownerReferences.apiVersion: Invalid value: \"\": version must not be \
+                 empty",
                 "metadata.ownerReferences.name: Invalid value: \"\": must not be empty",
                 "metadata.ownerReferences.uid: Invalid value: \"\": must not be empty",
             ],
@@ -62,13 +99,27 @@ fn metadata_on_create() {
     let kind = by_kind("v1", "ConfigMap").unwrap();
     for (pointer, value, expected) in rows {
         let object = with(config_map(), &[(pointer, value)]);
-        let (created, updated) = (error_strings(create(kind, &object)), error_strings(update(kind, &object, &config_map())));
-        assert!(created.iter().all(|error| updated.contains(error)), "update skipped a create rule for {pointer}: {updated:?}");
+        let (created, updated) = (
+            error_strings(create(kind, &object)),
+            error_strings(update(kind, &object, &config_map())),
+        );
+        assert!(
+            created.iter().all(|error| updated.contains(error)),
+            "update skipped a create rule for {pointer}: {updated:?}"
+        );
         assert_errors(created, &expected, pointer);
     }
     let namespace = by_kind("v1", "Namespace").unwrap();
-    let object = prepare("v1", "Namespace", json!({"metadata": {"name": "a.b", "namespace": "x", "uid": "U"}}));
-    assert_errors(error_strings(create(namespace, &object)), &["metadata.name: Invalid", "metadata.namespace: Forbidden"], "namespace");
+    let object = prepare(
+        "v1",
+        "Namespace",
+        json!({"metadata": {"name": "a.b", "namespace": "x", "uid": "U"}}),
+    );
+    assert_errors(
+        error_strings(create(namespace, &object)),
+        &["metadata.name: Invalid", "metadata.namespace: Forbidden"],
+        "namespace",
+    );
 }
 
 #[test]
@@ -81,21 +132,31 @@ fn metadata_on_update() {
         ("creationTimestamp", json!("2020-01-01T00:00:00Z")),
         ("deletionTimestamp", json!("2020-01-01T00:00:00Z")),
     ] {
-        let actual = error_strings(update(kind, &with(config_map(), &[(&format!("/metadata/{field}"), value.clone())]), &config_map()));
-        assert_errors(actual, &[&format!("metadata.{field}: Invalid value: {value}: field is immutable")], field);
+        let actual = error_strings(update(
+            kind,
+            &with(config_map(), &[(&format!("/metadata/{field}"), value.clone())]),
+            &config_map(),
+        ));
+        assert_errors(
+            actual,
+            &[&format!("metadata.{field}: Invalid value: {value}: field is immutable")],
+            field,
+        );
     }
     let deleting = with(
         config_map(),
-        &[("/metadata/deletionTimestamp", json!("2026-11-23T17:00:00Z")), ("/metadata/finalizers", json!(["a.io/b", "a.io/c"]))],
+        &[
+            ("/metadata/deletionTimestamp", json!("2026-11-23T17:00:00Z")),
+            ("/metadata/finalizers", json!(["a.io/b", "a.io/c"])),
+        ],
     );
     let fewer = with(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/c"]))]);
     assert_errors(error_strings(update(kind, &fewer, &deleting)), &[], "removing one");
     let more = with(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/b", "a.io/d"]))]);
     assert_errors(
         error_strings(update(kind, &more, &deleting)),
-        &[
-            "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers []string{\"a.io/d\"}",
-        ],
+        &["metadata.finalizers: Forbidden: no new finalizers can be added if the object is \
+             being deleted, found new finalizers []string{\"a.io/d\"}"],
         "adding one",
     );
 }
@@ -108,13 +169,21 @@ fn config_maps_and_secrets() {
         prepare("v1", "Secret", base)
     };
     let rows: Vec<(&str, Value, Vec<&str>)> = vec![
-        ("ConfigMap", with(config_map(), &[("/data", json!({"a/b": "", "..": ""}))]), vec!["data[..]: Invalid", "data[a/b]: Invalid"]),
+        (
+            "ConfigMap",
+            with(config_map(), &[("/data", json!({"a/b": "", "..": ""}))]),
+            vec!["data[..]: Invalid", "data[a/b]: Invalid"],
+        ),
         (
             "ConfigMap",
             with(config_map(), &[("/binaryData", json!({"a": "eA=="}))]),
             vec!["data[a]: Invalid value: \"a\": duplicate of key present in binaryData"],
         ),
-        ("ConfigMap", with(config_map(), &[("/data", json!({"long name": "x".repeat(1024 * 1024)}))]), vec!["data[long name]: Invalid"]),
+        (
+            "ConfigMap",
+            with(config_map(), &[("/data", json!({"long name": "x".repeat(1024 * 1024)}))]),
+            vec!["data[long name]: Invalid"],
+        ),
         (
             "ConfigMap",
             with(config_map(), &[("/data", json!({"a": "x".repeat(1024 * 1024 + 1)}))]),
@@ -125,16 +194,39 @@ fn config_maps_and_secrets() {
             prepare(
                 "v1",
                 "PodTemplate",
-                json!({"metadata": {"name": "t", "namespace": "n", "uid": "U"}, "template": {"spec": {"containers": [{"name": "c"}]}}}),
+                json!({
+                    "metadata": {"name": "t", "namespace": "n", "uid": "U"},
+                    "template": {"spec": {"containers": [{"name": "c"}]}},
+                }),
             ),
             vec!["template.spec.containers[0].image: Required"],
         ),
         ("Secret", secret(json!({"data": {"a": "eA=="}})), vec![]),
-        ("Secret", secret(json!({"data": {"a": "%"}})), vec!["data[a]: Invalid value: \"<not shown>\""]),
-        ("Secret", secret(json!({"type": "kubernetes.io/tls"})), vec!["data[tls.crt]: Required", "data[tls.key]: Required"]),
-        ("Secret", secret(json!({"type": "kubernetes.io/basic-auth", "stringData": {"username": "u"}})), vec![]),
-        ("Secret", secret(json!({"type": "kubernetes.io/basic-auth"})), vec!["data[username]: Required", "data[password]: Required"]),
-        ("Secret", secret(json!({"type": "kubernetes.io/dockerconfigjson"})), vec!["data[.dockerconfigjson]: Required"]),
+        (
+            "Secret",
+            secret(json!({"data": {"a": "%"}})),
+            vec!["data[a]: Invalid value: \"<not shown>\""],
+        ),
+        (
+            "Secret",
+            secret(json!({"type": "kubernetes.io/tls"})),
+            vec!["data[tls.crt]: Required", "data[tls.key]: Required"],
+        ),
+        (
+            "Secret",
+            secret(json!({"type": "kubernetes.io/basic-auth", "stringData": {"username": "u"}})),
+            vec![],
+        ),
+        (
+            "Secret",
+            secret(json!({"type": "kubernetes.io/basic-auth"})),
+            vec!["data[username]: Required", "data[password]: Required"],
+        ),
+        (
+            "Secret",
+            secret(json!({"type": "kubernetes.io/dockerconfigjson"})),
+            vec!["data[.dockerconfigjson]: Required"],
+        ),
         (
             "Secret",
             secret(json!({"type": "kubernetes.io/service-account-token"})),
@@ -142,32 +234,72 @@ fn config_maps_and_secrets() {
         ),
     ];
     for (kind, object, expected) in rows {
-        assert_errors(error_strings(create(by_kind("v1", kind).unwrap(), &object)), &expected, kind);
+        assert_errors(
+            error_strings(create(by_kind("v1", kind).unwrap(), &object)),
+            &expected,
+            kind,
+        );
     }
     let old = secret(json!({"data": {"a": "eA=="}}));
     let new = with(old.clone(), &[("/type", json!("x"))]);
-    assert_errors(error_strings(update(by_kind("v1", "Secret").unwrap(), &new, &old)), &["type: Invalid value: \"x\": field is immutable"], "type");
+    assert_errors(
+        error_strings(update(by_kind("v1", "Secret").unwrap(), &new, &old)),
+        &["type: Invalid value: \"x\": field is immutable"],
+        "type",
+    );
     let frozen = with(config_map(), &[("/immutable", json!(true))]);
     let changed = with(frozen.clone(), &[("/immutable", json!(null)), ("/data", json!({}))]);
-    let expected = ["immutable: Forbidden: field is immutable when `immutable` is set", "data: Forbidden"];
-    assert_errors(error_strings(update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen)), &expected, "immutable");
+    let expected =
+        ["immutable: Forbidden: field is immutable when `immutable` is set", "data: Forbidden"];
+    assert_errors(
+        error_strings(update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen)),
+        &expected,
+        "immutable",
+    );
 }
 
 #[test]
 fn small_kinds() {
-    let event = |namespace: &str, object_namespace: &str| json!({"metadata": {"name": "e", "namespace": namespace}, "involvedObject": {"kind": "X", "namespace": object_namespace}});
-    let lease = |spec: Value| json!({"metadata": {"name": "l", "namespace": "n", "resourceVersion": "1"}, "spec": spec});
-    let node = |spec: Value, status: Value| json!({"metadata": {"name": "n"}, "spec": spec, "status": status});
+    let event = |namespace: &str, object_namespace: &str| {
+        json!({
+            "metadata": {"name": "e", "namespace": namespace},
+            "involvedObject": {"kind": "X", "namespace": object_namespace},
+        })
+    };
+    let lease = |spec: Value| {
+        json!({
+            "metadata": {"name": "l", "namespace": "n", "resourceVersion": "1"},
+            "spec": spec,
+        })
+    };
+    let node = |spec: Value, status: Value| {
+        json!({
+            "metadata": {"name": "n"},
+            "spec": spec,
+            "status": status,
+        })
+    };
     let rows: Vec<(&str, &str, Value, Vec<&str>)> = vec![
         ("v1", "Event", event("a", "a"), vec![]),
         ("v1", "Event", event("default", ""), vec![]),
-        ("v1", "Event", event("a", "b"), vec!["involvedObject.namespace: Invalid value: \"b\": does not match event.namespace"]),
+        (
+            "v1",
+            "Event",
+            event("a", "b"),
+            vec!["involvedObject.namespace: Invalid value: \"b\": does not match event.namespace"],
+        ),
         ("v1", "Event", event("a", ""), vec!["involvedObject.namespace: Invalid"]),
         ("v1", "Event", event("kube-system", ""), vec!["involvedObject.namespace: Invalid"]),
         (
             "v1",
             "Event",
-            with(event("kube-system", ""), &[("/eventTime", json!("2026-11-23T17:00:00.000000Z")), ("/reportingComponent", json!("c"))]),
+            with(
+                event("kube-system", ""),
+                &[
+                    ("/eventTime", json!("2026-11-23T17:00:00.000000Z")),
+                    ("/reportingComponent", json!("c")),
+                ],
+            ),
             vec!["reportingInstance: Required", "action: Required", "reason: Required"],
         ),
         (
@@ -175,31 +307,49 @@ fn small_kinds() {
             "PriorityClass",
             json!({"metadata": {"name": "system-x"}, "value": 1}),
             vec![
-                "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use only. error: system-x is not a known system priority class",
+                "metadata.name: Forbidden: priority class names with 'system-' prefix are \
+                 reserved for system use only. error: system-x is not a known system priority \
+                 class",
             ],
         ),
         (
             "storage.k8s.io/v1",
             "StorageClass",
             json!({"metadata": {"name": "s"}, "provisioner": "a b", "reclaimPolicy": "Recycle"}),
-            vec!["provisioner: Invalid", "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\""],
+            vec![
+                "provisioner: Invalid",
+                "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \
+                 \"Retain\"",
+            ],
         ),
         (
             "v1",
             "PersistentVolume",
-            json!({"metadata": {"name": "v"}, "spec": {"capacity": {"cpu": "1"}, "hostPath": {"path": "/a"}, "nodeAffinity": {}}}),
+            json!({
+                "metadata": {"name": "v"},
+                "spec": {"capacity": {"cpu": "1"}, "hostPath": {"path": "/a"}, "nodeAffinity": {}},
+            }),
             vec![
                 "spec.accessModes: Required value",
                 "spec.capacity: Unsupported value: {\"cpu\":\"1\"}: supported values: \"storage\"",
-                "spec.nodeAffinity.required: Required value: must specify required node constraints",
+                "spec.nodeAffinity.required: Required value: must specify required node \
+                 constraints",
             ],
         ),
-        ("coordination.k8s.io/v1", "Lease", lease(json!({"leaseDurationSeconds": 40, "holderIdentity": "h"})), vec![]),
+        (
+            "coordination.k8s.io/v1",
+            "Lease",
+            lease(json!({"leaseDurationSeconds": 40, "holderIdentity": "h"})),
+            vec![],
+        ),
         (
             "coordination.k8s.io/v1",
             "Lease",
             lease(json!({"strategy": "Odd"})),
-            vec!["spec.strategy.strategy: Unsupported value: \"Odd\": supported values: \"OldestEmulationVersion\""],
+            vec![
+                "spec.strategy.strategy: Unsupported value: \"Odd\": supported values: \
+                 \"OldestEmulationVersion\"",
+            ],
         ),
         (
             "coordination.k8s.io/v1",
@@ -210,14 +360,23 @@ fn small_kinds() {
         (
             "v1",
             "Node",
-            node(json!({"taints": [{"key": "k", "effect": "NoExecute"}]}), json!({"capacity": {"cpu": "2", "memory": "1Gi"}})),
+            node(
+                json!({"taints": [{"key": "k", "effect": "NoExecute"}]}),
+                json!({"capacity": {"cpu": "2", "memory": "1Gi"}}),
+            ),
             vec![],
         ),
         (
             "v1",
             "Node",
             node(
-                json!({"taints": [{"key": "k", "effect": "NoExecute"}, {"key": "k", "effect": "NoExecute"}, {"key": "", "effect": "Odd"}]}),
+                json!({
+                    "taints": [
+                        {"key": "k", "effect": "NoExecute"},
+                        {"key": "k", "effect": "NoExecute"},
+                        {"key": "", "effect": "Odd"}
+                    ],
+                }),
                 json!({"capacity": {"cpu": "x"}}),
             ),
             vec![
@@ -234,10 +393,19 @@ fn small_kinds() {
             json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["kubernetes", "x"]}}),
             vec!["spec.finalizers: Invalid"],
         ),
-        ("v1", "ServiceAccount", json!({"metadata": {"name": "default", "namespace": "n"}}), vec![]),
+        (
+            "v1",
+            "ServiceAccount",
+            json!({"metadata": {"name": "default", "namespace": "n"}}),
+            vec![],
+        ),
     ];
     for (api_version, kind, object, expected) in rows {
-        assert_errors(error_strings(create(by_kind(api_version, kind).unwrap(), &object)), &expected, kind);
+        assert_errors(
+            error_strings(create(by_kind(api_version, kind).unwrap(), &object)),
+            &expected,
+            kind,
+        );
     }
     let lease_kind = by_kind("coordination.k8s.io/v1", "Lease").unwrap();
     let without_version = json!({"metadata": {"name": "l", "namespace": "n"}});
@@ -251,18 +419,28 @@ fn small_kinds() {
 #[test]
 fn validates_claim_and_node_updates() {
     let claim = |amount: &str, phase: &str| {
-        json!({"metadata": {"name": "c", "namespace": "n"}, "status": {"phase": phase, "capacity": {"storage": "2Gi"}},
-            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": amount}}}})
+        json!({
+            "metadata": {"name": "c", "namespace": "n"},
+            "status": {"phase": phase, "capacity": {"storage": "2Gi"}},
+            "spec": {
+                "accessModes": ["ReadWriteOnce"],
+                "resources": {"requests": {"storage": amount}},
+            },
+        })
     };
     let address = json!({"type": "InternalIP", "address": "10.0.0.1"});
-    let node = |addresses: Value| json!({"metadata": {"name": "n"}, "status": {"addresses": addresses}});
+    let node =
+        |addresses: Value| json!({"metadata": {"name": "n"}, "status": {"addresses": addresses}});
     let rows = [
         ("PersistentVolumeClaim", claim("2Gi", "Bound"), claim("3Gi", "Bound"), vec![]),
         (
             "PersistentVolumeClaim",
             claim("2Gi", "Bound"),
             claim("1Gi", "Bound"),
-            vec!["spec.resources.requests.storage: Forbidden: field can not be less than status.capacity"],
+            vec![
+                "spec.resources.requests.storage: Forbidden: field can not be less than \
+                 status.capacity",
+            ],
         ),
         (
             "PersistentVolumeClaim",
@@ -274,19 +452,36 @@ fn validates_claim_and_node_updates() {
             "Node",
             node(json!([address])),
             node(json!([address, address])),
-            vec!["status.addresses[1]: Duplicate value: {\"Type\":\"InternalIP\",\"Address\":\"10.0.0.1\"}"],
+            vec![
+                "status.addresses[1]: Duplicate value: \
+                 {\"Type\":\"InternalIP\",\"Address\":\"10.0.0.1\"}",
+            ],
         ),
     ];
     for (kind, old, new, expected) in rows {
-        assert_errors(error_strings(update(by_kind("v1", kind).unwrap(), &new, &old)), &expected, kind);
+        assert_errors(
+            error_strings(update(by_kind("v1", kind).unwrap(), &new, &old)),
+            &expected,
+            kind,
+        );
     }
 }
 
 proptest! {
     /// Validation never panics, whatever a field contains.
     #[test]
-    fn never_panics(pointer in prop::sample::select(vec!["/spec", "/metadata", "/status", "/spec/template", "/spec/containers", "/spec/selector", "/data", "/spec/volumes"]),
-                    value in prop::sample::select(vec![json!(null), json!(0), json!(""), json!([]), json!({}), json!([{}]), json!([null, 1]), json!({"a": null})])) {
+    fn never_panics(pointer in prop::sample::select(
+        vec![
+            "/spec", "/metadata", "/status", "/spec/template", "/spec/containers", "/spec/selector",
+            "/data", "/spec/volumes"
+        ]
+    ),
+                    value in prop::sample::select(
+                        vec![
+                            json!(null), json!(0), json!(""), json!([]), json!({}), json!([{}]),
+                            json!([null, 1]), json!({"a": null})
+                        ]
+                    )) {
         for kind in kinds() {
             for base in [super::fixtures::job(), super::fixtures::pod()] {
                 let object = with(base.clone(), &[(pointer, value.clone())]);
@@ -295,7 +490,11 @@ proptest! {
                 update(kind, &base, &object);
                 super::status_update(kind, &object, &base);
                 let mut prepared = object.clone();
-                crate::strategy::prepare_create(kind, &mut prepared, "2026-11-23T17:00:00Z".parse().unwrap());
+                crate::strategy::prepare_create(
+                    kind,
+                    &mut prepared,
+                    "2026-11-23T17:00:00Z".parse().unwrap()
+                );
                 let mut updated = object.clone();
                 crate::strategy::prepare_update(kind, &mut updated, &base);
                 crate::strategy::prepare_status_update(kind, &mut updated, &object);

@@ -15,7 +15,7 @@ use super::{Admission, Review};
 use crate::{
     authz::{self, Attributes, ResourceAttributes},
     error::ApiResult,
-    identity::{MASTERS_GROUP, Identity, node_name},
+    identity::{Identity, MASTERS_GROUP, node_name},
     request::subresource::Part,
     strategy::Plugin,
 };
@@ -47,14 +47,21 @@ pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
     if review.old.is_some() {
         return Ok(());
     }
-    let pem = object["spec"]["request"].as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
+    let pem = object["spec"]["request"]
+        .as_str()
+        .and_then(|text| STANDARD.decode(text).ok())
+        .unwrap_or_default();
     // Validation has already rejected malformed requests.
-    let Ok(Request { names, .. }) = Request::parse(&String::from_utf8_lossy(&pem)) else { return Ok(()) };
+    let Ok(Request { names, .. }) = Request::parse(&String::from_utf8_lossy(&pem)) else {
+        return Ok(());
+    };
     let message = match object["spec"]["signerName"].as_str().unwrap_or_default() {
         API_CLIENT if names.groups.iter().any(|group| group == MASTERS_GROUP) => {
             format!("use of {API_CLIENT} signer with {MASTERS_GROUP} group is not allowed")
         }
-        NODE_CLIENT | NODE_SERVING if node_name(review.requester).is_some() && names.user != review.requester.user => {
+        NODE_CLIENT | NODE_SERVING
+            if node_name(review.requester).is_some() && names.user != review.requester.user =>
+        {
             format!("can only create a node CSR with CN={}", review.requester.user)
         }
         _ => return Ok(()),
@@ -67,8 +74,15 @@ pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
 /// # Errors
 ///
 /// Returns 403 if the user lacks the `approve` or `sign` permission.
-pub(crate) async fn check_subresource(review: &Review<'_>, part: Part, new: &Value) -> ApiResult<()> {
-    let Some(old) = review.old.filter(|_| review.plugins().contains(&Plugin::CertificateRequest)) else { return Ok(()) };
+pub(crate) async fn check_subresource(
+    review: &Review<'_>,
+    part: Part,
+    new: &Value,
+) -> ApiResult<()> {
+    let Some(old) = review.old.filter(|_| review.plugins().contains(&Plugin::CertificateRequest))
+    else {
+        return Ok(());
+    };
     let verb = match part {
         Part::Approval => "approve",
         Part::Status if old["status"] != new["status"] => "sign",
@@ -83,7 +97,12 @@ pub(crate) async fn check_subresource(review: &Review<'_>, part: Part, new: &Val
 }
 
 /// Returns true if the verb is allowed on the signer or on its domain wildcard.
-async fn is_authorized(admission: &Admission, requester: &Identity, verb: &str, signer: &str) -> ApiResult<bool> {
+async fn is_authorized(
+    admission: &Admission,
+    requester: &Identity,
+    verb: &str,
+    signer: &str,
+) -> ApiResult<bool> {
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(signer.to_owned()), domain].into_iter().flatten() {
         let attributes = ResourceAttributes {
@@ -93,7 +112,10 @@ async fn is_authorized(admission: &Admission, requester: &Identity, verb: &str, 
             name,
             ..ResourceAttributes::default()
         };
-        if authz::check_access(&admission.authorizer, requester, &Attributes::Resource(attributes)).await?.is_some() {
+        if authz::check_access(&admission.authorizer, requester, &Attributes::Resource(attributes))
+            .await?
+            .is_some()
+        {
             return Ok(true);
         }
     }

@@ -30,19 +30,31 @@ pub(super) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResu
     if cluster_ip::needs_allocation(object) {
         let ips = &object["spec"]["clusterIPs"];
         if ips.as_array().is_some_and(|all| !all.is_empty()) {
-            let error = FieldError::invalid("spec.clusterIPs", ips.clone(), cluster_ip::MISSING_CLUSTER_IP_MESSAGE);
+            let error = FieldError::invalid(
+                "spec.clusterIPs",
+                ips.clone(),
+                cluster_ip::MISSING_CLUSTER_IP_MESSAGE,
+            );
             return Err(Status::invalid(review.kind, review.display_name, vec![error]).into());
         }
         let random = review.admission.identifiers.between(0, u64::from(u32::MAX));
-        let Some(address) = cluster_ip::find_free(&used, u32::try_from(random).unwrap_or_default()) else {
-            return Err(Status::internal(format!("failed to allocate a serviceIP: range {} is full", cluster_ip::range())).into());
+        let Some(address) = cluster_ip::find_free(&used, u32::try_from(random).unwrap_or_default())
+        else {
+            return Err(Status::internal(format!(
+                "failed to allocate a serviceIP: range {} is full",
+                cluster_ip::range()
+            ))
+            .into());
         };
         object["spec"]["clusterIP"] = json!(address.to_string());
         defaults::apply(review.kind, object);
         return Ok(());
     }
-    let requested = object["spec"]["clusterIP"].as_str().and_then(|text| text.parse::<Ipv4Addr>().ok());
-    if let Some(address) = requested.filter(|address| used.contains(address) && !already_owns(&services, object, *address)) {
+    let requested =
+        object["spec"]["clusterIP"].as_str().and_then(|text| text.parse::<Ipv4Addr>().ok());
+    if let Some(address) = requested
+        .filter(|address| used.contains(address) && !already_owns(&services, object, *address))
+    {
         let message = format!("failed to allocate IP {address}: provided IP is already allocated");
         let error = FieldError::invalid("spec.clusterIPs", json!([address.to_string()]), message);
         return Err(Status::invalid(review.kind, review.display_name, vec![error]).into());
@@ -52,9 +64,14 @@ pub(super) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResu
 
 /// Returns true if a Service of the same name already has the address. A duplicate create should
 /// fail on its name, not its address.
-fn already_owns(services: &[std::sync::Arc<crate::storage::cache::DecodedObject>], object: &Value, address: Ipv4Addr) -> bool {
+fn already_owns(
+    services: &[std::sync::Arc<crate::storage::cache::DecodedObject>],
+    object: &Value,
+    address: Ipv4Addr,
+) -> bool {
     services.iter().any(|service| {
-        let same_name = meta::name(&service.object) == meta::name(object) && meta::namespace(&service.object) == meta::namespace(object);
+        let same_name = meta::name(&service.object) == meta::name(object)
+            && meta::namespace(&service.object) == meta::namespace(object);
         same_name && service.object["spec"]["clusterIP"] == address.to_string()
     })
 }

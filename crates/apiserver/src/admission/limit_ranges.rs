@@ -18,7 +18,10 @@ async fn list_ranges(review: &Review<'_>) -> ApiResult<Vec<Arc<DecodedObject>>> 
 
 pub(super) async fn apply_defaults(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
     let ranges = list_ranges(review).await?;
-    limit_range::apply_defaults(&ranges.iter().map(|range| &range.object).collect::<Vec<_>>(), object);
+    limit_range::apply_defaults(
+        &ranges.iter().map(|range| &range.object).collect::<Vec<_>>(),
+        object,
+    );
     Ok(())
 }
 

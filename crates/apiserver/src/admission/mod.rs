@@ -29,6 +29,7 @@ use piecework_api::{defaults, kinds::Kind, node_port};
 use piecework_json::Value;
 use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
+pub use tolerations::NodeLossTolerations;
 
 use self::quota_queue::QuotaLocks;
 use crate::{
@@ -41,8 +42,6 @@ use crate::{
     storage::Storage,
     strategy::{KindStrategy, Plugin},
 };
-
-pub use tolerations::NodeLossTolerations;
 
 /// The configuration, locks and lower layers that admission plugins use.
 pub(crate) struct Admission {
@@ -116,7 +115,12 @@ pub(crate) struct AllocationGuard<'a> {
 /// # Errors
 ///
 /// Fails if the allocation key cannot be read from the store.
-pub(crate) async fn lock_allocations<'a>(admission: &'a Admission, kind: &Kind, object: &Value, old: Option<&Value>) -> ApiResult<Option<AllocationGuard<'a>>> {
+pub(crate) async fn lock_allocations<'a>(
+    admission: &'a Admission,
+    kind: &Kind,
+    object: &Value,
+    old: Option<&Value>,
+) -> ApiResult<Option<AllocationGuard<'a>>> {
     let allocates = KindStrategy::for_kind(kind).admission.iter().any(|plugin| match plugin {
         Plugin::ClusterIp => cluster_ips::may_allocate(old),
         Plugin::NodePort => node_port::needs_allocation(object, old),
@@ -129,7 +133,8 @@ pub(crate) async fn lock_allocations<'a>(admission: &'a Admission, kind: &Kind, 
     let guard = admission.allocation_lock.lock().await;
     let (last, _) = admission.storage.store.get(ALLOCATION_KEY).await?;
     let expect = last.map_or(Expect::Absent, |entry| Expect::Revision(entry.mod_revision));
-    let op = Op::Put { key: ALLOCATION_KEY.into(), expect, value: admission.identifiers.uid().into() };
+    let op =
+        Op::Put { key: ALLOCATION_KEY.into(), expect, value: admission.identifiers.uid().into() };
     Ok(Some(AllocationGuard { op, _guard: guard }))
 }
 
@@ -183,15 +188,23 @@ pub(crate) enum NamespaceDefaults {
 /// # Errors
 ///
 /// Fails if a lookup fails or a plugin rejects the object.
-pub(crate) async fn mutate(review: &Review<'_>, object: &mut Value) -> ApiResult<NamespaceDefaults> {
+pub(crate) async fn mutate(
+    review: &Review<'_>,
+    object: &mut Value,
+) -> ApiResult<NamespaceDefaults> {
     let mut namespace_defaults = NamespaceDefaults::Sufficient;
     for plugin in review.plugins() {
         match plugin {
-            Plugin::ServiceAccount => namespace_defaults = service_account::mutate(review, object).await?,
+            Plugin::ServiceAccount => {
+                namespace_defaults = service_account::mutate(review, object).await?
+            }
             Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {
-                let labels =
-                    topology_labels::for_node(&review.admission.storage, object["spec"]["nodeName"].as_str().unwrap_or_default()).await?;
+                let labels = topology_labels::for_node(
+                    &review.admission.storage,
+                    object["spec"]["nodeName"].as_str().unwrap_or_default(),
+                )
+                .await?;
                 topology_labels::copy(&labels, object);
             }
             _ => {}
@@ -209,16 +222,27 @@ pub(crate) async fn mutate(review: &Review<'_>, object: &mut Value) -> ApiResult
 pub(crate) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<Vec<String>> {
     for plugin in review.plugins() {
         match plugin {
-            Plugin::LimitRanger if review.old.is_none() => limit_ranges::check(review, object).await?,
+            Plugin::LimitRanger if review.old.is_none() => {
+                limit_ranges::check(review, object).await?
+            }
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
             Plugin::VolumeClaim => persistent_volumes::check(review, object)?,
-            Plugin::SingleDefaultPriority => priorities::check_single_default(review, object).await?,
+            Plugin::SingleDefaultPriority => {
+                priorities::check_single_default(review, object).await?
+            }
             Plugin::CertificateRequest => certificates::check(review, object)?,
             Plugin::PodCidr => pod_cidrs::check(review, object).await?,
             _ => {}
         }
     }
     nodes::check_write(review.requester, review.kind, review.old, object)?;
-    authz::check_escalation(&review.admission.authorizer, review.requester, review.kind, review.old, object).await?;
+    authz::check_escalation(
+        &review.admission.authorizer,
+        review.requester,
+        review.kind,
+        review.old,
+        object,
+    )
+    .await?;
     pod_security::check(review, object).await
 }

@@ -23,12 +23,22 @@ pub(crate) fn kind() -> Option<&'static Kind> {
 /// # Errors
 ///
 /// Returns 404 if the namespace is missing and 403 if it is terminating.
-pub(crate) async fn check_active(storage: &Storage, kind: &Kind, name: &str, namespace: &str) -> ApiResult<Op> {
+pub(crate) async fn check_active(
+    storage: &Storage,
+    kind: &Kind,
+    name: &str,
+    namespace: &str,
+) -> ApiResult<Op> {
     let namespaces = self::kind().expect("namespaces are served");
     let stored = lookup::get_object(storage, namespaces, None, namespace).await?;
     if meta::is_deleting(&stored.object) || stored.object["status"]["phase"] == "Terminating" {
         return Err(Status::namespace_terminating(kind, name, namespace).into());
     }
-    let revision = meta::resource_version(&stored.object).parse().map_err(|_| Status::internal("stored namespace has no valid resourceVersion"))?;
-    Ok(Op::Check { key: keys::object(namespaces, None, namespace).into(), expect: Expect::Revision(revision) })
+    let revision = meta::resource_version(&stored.object)
+        .parse()
+        .map_err(|_| Status::internal("stored namespace has no valid resourceVersion"))?;
+    Ok(Op::Check {
+        key: keys::object(namespaces, None, namespace).into(),
+        expect: Expect::Revision(revision),
+    })
 }

@@ -14,11 +14,14 @@ pub(super) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResu
         return Ok(());
     }
     let services = lookup::list_objects(&review.admission.storage, "v1", "Service", None).await?;
-    let key_of = |service: &Value| (meta::namespace(service).to_owned(), meta::name(service).to_owned());
+    let key_of =
+        |service: &Value| (meta::namespace(service).to_owned(), meta::name(service).to_owned());
     // Skip the Service with the same name: it is either the old version, or the create will fail as
     // a duplicate.
     let own_key = key_of(object);
-    let used = node_port::in_use(services.iter().map(|service| &service.object).filter(|service| key_of(service) != own_key));
+    let used = node_port::in_use(
+        services.iter().map(|service| &service.object).filter(|service| key_of(service) != own_key),
+    );
     if let Some(error) = node_port::validate_requested(object, &used) {
         return Err(Status::invalid(review.kind, review.display_name, vec![error]).into());
     }

@@ -17,7 +17,9 @@ const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 
 pub(super) async fn mutate_claim(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
-    let classes = lookup::list_objects(&review.admission.storage, "storage.k8s.io/v1", "StorageClass", None).await?;
+    let classes =
+        lookup::list_objects(&review.admission.storage, "storage.k8s.io/v1", "StorageClass", None)
+            .await?;
     let classes: Vec<&Value> = classes.iter().map(|class| &class.object).collect();
     storage_class::apply_default(&classes, object);
     storage_class::add_finalizer(object, CLAIM_PROTECTION);
@@ -33,6 +35,7 @@ pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
     if !grows {
         return Ok(());
     }
-    let message = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+    let message = "only dynamically provisioned pvc can be resized and the storageclass that \
+         provisions the pvc must support resize";
     Err(Status::forbidden(review.kind, review.display_name, message).into())
 }

@@ -30,22 +30,36 @@ pub(super) fn assigns_cidr(node: &Value, old: Option<&Value>) -> bool {
 }
 
 pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
-    let changed = |part: &str, field: &str| review.old.is_none_or(|old| old[part][field] != object[part][field]);
+    let changed = |part: &str, field: &str| {
+        review.old.is_none_or(|old| old[part][field] != object[part][field])
+    };
     let new_ranges = if changed("spec", "podCIDRs") { ranges(object) } else { Vec::new() };
     let new_addresses = if changed("status", "addresses") { addresses(object) } else { Vec::new() };
     if new_ranges.is_empty() && new_addresses.is_empty() {
         return Ok(());
     }
     let reject = |part: &str, field: &str, reason: String| -> ApiResult<()> {
-        let error = FieldError::invalid(format!("{part}.{field}"), object[part][field].clone(), reason);
+        let error =
+            FieldError::invalid(format!("{part}.{field}"), object[part][field].clone(), reason);
         Err(Status::invalid(review.kind, meta::name(object), vec![error]).into())
     };
-    let server = review.admission.cluster.advertise.parse().ok().map(|address: SocketAddr| host_range(address.ip()));
-    if let Some(reason) = new_ranges.iter().find_map(|range| range_error(*range, node_name(review.requester).is_some(), server)) {
+    let server = review
+        .admission
+        .cluster
+        .advertise
+        .parse()
+        .ok()
+        .map(|address: SocketAddr| host_range(address.ip()));
+    if let Some(reason) = new_ranges
+        .iter()
+        .find_map(|range| range_error(*range, node_name(review.requester).is_some(), server))
+    {
         return reject("spec", "podCIDRs", reason.to_owned());
     }
-    for other in
-        list_objects(&review.admission.storage, "v1", "Node", None).await?.iter().filter(|other| meta::name(&other.object) != meta::name(object))
+    for other in list_objects(&review.admission.storage, "v1", "Node", None)
+        .await?
+        .iter()
+        .filter(|other| meta::name(&other.object) != meta::name(object))
     {
         let (other_ranges, name) = (ranges(&other.object), meta::name(&other.object));
         if any_overlap(&new_ranges, &other_ranges) {
@@ -55,7 +69,11 @@ pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> 
             return reject("spec", "podCIDRs", format!("contains the address of node {name:?}"));
         }
         if any_overlap(&new_addresses, &other_ranges) {
-            return reject("status", "addresses", format!("contains an address in the Pod CIDR of node {name:?}"));
+            return reject(
+                "status",
+                "addresses",
+                format!("contains an address in the Pod CIDR of node {name:?}"),
+            );
         }
     }
     Ok(())
@@ -64,7 +82,9 @@ pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> 
 /// Returns why `range` cannot be a Pod CIDR, if it is invalid. `self_assigned` means that the node
 /// picked it.
 fn range_error(range: Range, self_assigned: bool, server: Option<Range>) -> Option<&'static str> {
-    if self_assigned && !(range.2 >= MIN_SELF_ASSIGNED_PREFIX && overlap(range, SELF_ASSIGNABLE_RANGE)) {
+    if self_assigned
+        && !(range.2 >= MIN_SELF_ASSIGNED_PREFIX && overlap(range, SELF_ASSIGNABLE_RANGE))
+    {
         Some("must be a /22 or smaller subnet of 10.0.0.0/8 when set by a node")
     } else if parse(&cluster_ip::range()).is_some_and(|services| overlap(range, services)) {
         Some("overlaps the Service CIDR")
@@ -76,7 +96,13 @@ fn range_error(range: Range, self_assigned: bool, server: Option<Range>) -> Opti
 }
 
 fn ranges(node: &Value) -> Vec<Range> {
-    node["spec"]["podCIDRs"].as_array().into_iter().flatten().filter_map(Value::as_str).filter_map(parse).collect()
+    node["spec"]["podCIDRs"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .filter_map(parse)
+        .collect()
 }
 
 /// Returns the Node's host addresses.
@@ -97,7 +123,9 @@ fn parse(text: &str) -> Option<Range> {
     let (address, prefix) = text.split_once('/')?;
     let prefix: u32 = prefix.parse().ok()?;
     match address.parse().ok()? {
-        IpAddr::V4(address) => (prefix <= 32).then(|| (false, u128::from(u32::from(address)) << 96, prefix)),
+        IpAddr::V4(address) => {
+            (prefix <= 32).then(|| (false, u128::from(u32::from(address)) << 96, prefix))
+        }
         IpAddr::V6(address) => (prefix <= 128).then(|| (true, u128::from(address), prefix)),
     }
 }
@@ -128,7 +156,11 @@ mod tests {
         ];
         for (first, other, expected) in rows {
             let both = parse(first).zip(parse(other));
-            assert_eq!(both.map(|(first, other)| overlap(first, other)), Some(expected), "{first} {other}");
+            assert_eq!(
+                both.map(|(first, other)| overlap(first, other)),
+                Some(expected),
+                "{first} {other}"
+            );
         }
     }
 
@@ -148,7 +180,10 @@ mod tests {
             ("172.16.0.0/24", false, false),
         ];
         for (range, node, administrator) in rows {
-            let is_allowed = |self_assigned| parse(range).is_some_and(|range| range_error(range, self_assigned, server).is_none());
+            let is_allowed = |self_assigned| {
+                parse(range)
+                    .is_some_and(|range| range_error(range, self_assigned, server).is_none())
+            };
             assert_eq!((is_allowed(true), is_allowed(false)), (node, administrator), "{range}");
         }
     }

@@ -22,14 +22,20 @@ use crate::{
 const MAX_CHECKED_PODS: usize = 3000;
 
 pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<Vec<String>> {
-    let Some(scope) = KindStrategy::for_kind(review.kind).pod_security else { return Ok(Vec::new()) };
+    let Some(scope) = KindStrategy::for_kind(review.kind).pod_security else {
+        return Ok(Vec::new());
+    };
     if scope == PodSecurity::NamespaceLabels {
         return check_namespace_labels(review, object).await;
     }
     let Some((template, is_pod)) = template(review, scope, object) else { return Ok(Vec::new()) };
     let Some(namespace) = find_labeled_namespace(review).await? else { return Ok(Vec::new()) };
     let violations = |policy: &pod_security::Policy| {
-        pod_security::format_violations(&pod_security::violations(policy.level, &template["metadata"], &template["spec"]))
+        pod_security::format_violations(&pod_security::violations(
+            policy.level,
+            &template["metadata"],
+            &template["spec"],
+        ))
     };
     let enforce_policy = pod_security::policy(&namespace, Mode::Enforce);
     if is_pod && let Some(reason) = violations(&enforce_policy) {
@@ -41,27 +47,47 @@ pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<Vec<
     if is_pod && warn_policy == enforce_policy {
         return Ok(Vec::new());
     }
-    Ok(violations(&warn_policy).map(|reason| format!("would violate PodSecurity {:?}: {reason}", warn_policy.to_string())).into_iter().collect())
+    Ok(violations(&warn_policy)
+        .map(|reason| format!("would violate PodSecurity {:?}: {reason}", warn_policy.to_string()))
+        .into_iter()
+        .collect())
 }
 
 /// Validates a namespace's labels, tolerating existing errors. Returns warnings for Pods that
 /// violate a newly tightened level.
 async fn check_namespace_labels(review: &Review<'_>, namespace: &Value) -> ApiResult<Vec<String>> {
     let errors = pod_security::label_errors(namespace);
-    if !errors.is_empty() && review.old.is_none_or(|old| pod_security::label_errors(old) != errors) {
+    if !errors.is_empty() && review.old.is_none_or(|old| pod_security::label_errors(old) != errors)
+    {
         return Err(Status::invalid(review.kind, review.display_name, errors).into());
     }
-    let Some(old) = review.old.map(|old| pod_security::policy(old, Mode::Enforce)) else { return Ok(Vec::new()) };
+    let Some(old) = review.old.map(|old| pod_security::policy(old, Mode::Enforce)) else {
+        return Ok(Vec::new());
+    };
     let new = pod_security::policy(namespace, Mode::Enforce);
-    if new.level == pod_security::Level::Privileged || new == old || (new.version == old.version && new.level < old.level) {
+    if new.level == pod_security::Level::Privileged
+        || new == old
+        || (new.version == old.version && new.level < old.level)
+    {
         return Ok(Vec::new());
     }
-    let pods = lookup::list_objects(&review.admission.storage, "v1", "Pod", Some(meta::name(namespace))).await?;
-    let find_violations = |pod: &Value| pod_security::violations(new.level, &pod["metadata"], &pod["spec"]);
-    let results: Vec<_> = pods.iter().take(MAX_CHECKED_PODS).map(|pod| (meta::name(&pod.object), find_violations(&pod.object))).collect();
+    let pods =
+        lookup::list_objects(&review.admission.storage, "v1", "Pod", Some(meta::name(namespace)))
+            .await?;
+    let find_violations =
+        |pod: &Value| pod_security::violations(new.level, &pod["metadata"], &pod["spec"]);
+    let results: Vec<_> = pods
+        .iter()
+        .take(MAX_CHECKED_PODS)
+        .map(|pod| (meta::name(&pod.object), find_violations(&pod.object)))
+        .collect();
     let mut warnings = pod_security::existing_pod_warnings(meta::name(namespace), &new, &results);
     if pods.len() > MAX_CHECKED_PODS {
-        let warning = format!("new PodSecurity enforce level only checked against the first {MAX_CHECKED_PODS} of {} existing pods", pods.len());
+        let warning = format!(
+            "new PodSecurity enforce level only checked against the first {MAX_CHECKED_PODS} of \
+             {} existing pods",
+            pods.len()
+        );
         warnings.insert(0, warning);
     }
     Ok(warnings)
@@ -71,12 +97,22 @@ async fn check_namespace_labels(review: &Review<'_>, namespace: &Value) -> ApiRe
 ///
 /// An existing Pod is rechecked only when its images change. Status writes to a Job are skipped,
 /// because controllers cannot act on warnings.
-fn template<'v>(review: &Review<'_>, scope: PodSecurity, object: &'v Value) -> Option<(&'v Value, bool)> {
+fn template<'v>(
+    review: &Review<'_>,
+    scope: PodSecurity,
+    object: &'v Value,
+) -> Option<(&'v Value, bool)> {
     match scope {
-        PodSecurity::Pod if review.old.is_none_or(|old| old["spec"] != object["spec"] && images(old) != images(object)) => {
+        PodSecurity::Pod
+            if review.old.is_none_or(|old| {
+                old["spec"] != object["spec"] && images(old) != images(object)
+            }) =>
+        {
             Some((object, true))
         }
-        PodSecurity::Template(pointer) if review.old.is_none_or(|old| old["status"] == object["status"]) => {
+        PodSecurity::Template(pointer)
+            if review.old.is_none_or(|old| old["status"] == object["status"]) =>
+        {
             Some((object.pointer(pointer)?, false))
         }
         _ => None,
@@ -86,15 +122,22 @@ fn template<'v>(review: &Review<'_>, scope: PodSecurity, object: &'v Value) -> O
 
 fn images(pod: &Value) -> Vec<&Value> {
     let containers = ["initContainers", "containers", "ephemeralContainers"].into_iter();
-    containers.flat_map(|field| pod["spec"][field].as_array().into_iter().flatten()).map(|container| &container["image"]).collect()
+    containers
+        .flat_map(|field| pod["spec"][field].as_array().into_iter().flatten())
+        .map(|container| &container["image"])
+        .collect()
 }
 
 /// Returns the request's namespace if it has any Pod Security label.
 async fn find_labeled_namespace(review: &Review<'_>) -> ApiResult<Option<Value>> {
     let Some(kind) = kinds::by_kind("v1", "Namespace") else { return Ok(None) };
     let Some(name) = review.namespace else { return Ok(None) };
-    let Some(decoded) = lookup::find(&review.admission.storage, kind, None, name).await? else { return Ok(None) };
+    let Some(decoded) = lookup::find(&review.admission.storage, kind, None, name).await? else {
+        return Ok(None);
+    };
     let labels = decoded.object["metadata"]["labels"].as_object();
-    let has_policy = labels.is_some_and(|labels| labels.keys().any(|key| key.starts_with("pod-security.kubernetes.io/")));
+    let has_policy = labels.is_some_and(|labels| {
+        labels.keys().any(|key| key.starts_with("pod-security.kubernetes.io/"))
+    });
     Ok(has_policy.then(|| decoded.object.clone()))
 }

@@ -10,9 +10,17 @@ use super::Review;
 use crate::{error::ApiResult, storage::lookup};
 
 pub(super) async fn mutate(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
-    let classes = lookup::list_objects(&review.admission.storage, "scheduling.k8s.io/v1", "PriorityClass", None).await?;
+    let classes = lookup::list_objects(
+        &review.admission.storage,
+        "scheduling.k8s.io/v1",
+        "PriorityClass",
+        None,
+    )
+    .await?;
     let classes: Vec<&Value> = classes.iter().map(|class| &class.object).collect();
-    priority::resolve(&classes, object).map_err(|reason| Status::forbidden(review.kind, review.display_name, &reason.to_string()).into())
+    priority::resolve(&classes, object).map_err(|reason| {
+        Status::forbidden(review.kind, review.display_name, &reason.to_string()).into()
+    })
 }
 
 /// Rejects a create or update that would result in a second default class.
@@ -21,10 +29,17 @@ pub(super) async fn check_single_default(review: &Review<'_>, object: &Value) ->
     if object["globalDefault"] != true {
         return Ok(());
     }
-    let classes = lookup::list_objects(&admission.storage, "scheduling.k8s.io/v1", "PriorityClass", None).await?;
-    let other =
-        classes.iter().map(|class| &class.object).find(|class| class["globalDefault"] == true && meta::name(class) != meta::name(object));
+    let classes =
+        lookup::list_objects(&admission.storage, "scheduling.k8s.io/v1", "PriorityClass", None)
+            .await?;
+    let other = classes
+        .iter()
+        .map(|class| &class.object)
+        .find(|class| class["globalDefault"] == true && meta::name(class) != meta::name(object));
     let Some(other) = other else { return Ok(()) };
-    let reason = format!("PriorityClass {} is already marked as default. Only one default can exist", meta::name(other));
+    let reason = format!(
+        "PriorityClass {} is already marked as default. Only one default can exist",
+        meta::name(other)
+    );
     Err(Status::forbidden(kind, meta::name(object), &reason).into())
 }

@@ -20,7 +20,7 @@ use piecework_store::Expect;
 
 use super::{
     Admission,
-    quota_queue::{Charge, QuotaUpdate, QuotaGuard},
+    quota_queue::{Charge, QuotaGuard, QuotaUpdate},
 };
 use crate::{
     error::ApiResult,
@@ -46,8 +46,14 @@ impl Change<'_> {
 }
 
 /// Charges the change to every quota in the namespace. Fails with 403 if one would be exceeded.
-pub(crate) async fn charge<'s>(admission: &'s Admission, change: Change<'_>) -> ApiResult<Charge<'s>> {
-    let Some(namespace) = change.namespace.filter(|_| KindStrategy::for_kind(change.kind).quota != QuotaPolicy::Exempt) else {
+pub(crate) async fn charge<'s>(
+    admission: &'s Admission,
+    change: Change<'_>,
+) -> ApiResult<Charge<'s>> {
+    let Some(namespace) = change
+        .namespace
+        .filter(|_| KindStrategy::for_kind(change.kind).quota != QuotaPolicy::Exempt)
+    else {
         return Ok(Charge::default());
     };
     let is_affected = |quota: &DecodedObject| {
@@ -55,11 +61,17 @@ pub(crate) async fn charge<'s>(admission: &'s Admission, change: Change<'_>) -> 
         !is_self_update(change, &quota.object) && share(change.old) != share(change.new)
     };
     let stored = list_quotas(admission, namespace).await?;
-    let forbidden = |error: quota::QuotaError| Status::forbidden(change.kind, change.requested_name, &error.to_string());
+    let forbidden = |error: quota::QuotaError| {
+        Status::forbidden(change.kind, change.requested_name, &error.to_string())
+    };
     if let Some(new) = change.new {
         // Adding a deadline moves a Pod into a different quota scope.
-        let mut newly_matching = stored.iter().filter(|quota| change.old.is_none_or(|old| !quota::matches_scopes(&quota.object, change.kind, old)));
-        newly_matching.try_for_each(|quota| quota::check_required_resources(&quota.object, change.kind, new)).map_err(forbidden)?;
+        let mut newly_matching = stored.iter().filter(|quota| {
+            change.old.is_none_or(|old| !quota::matches_scopes(&quota.object, change.kind, old))
+        });
+        newly_matching
+            .try_for_each(|quota| quota::check_required_resources(&quota.object, change.kind, new))
+            .map_err(forbidden)?;
     }
     if !stored.iter().any(|quota| is_affected(quota)) {
         return Ok(Charge::default());
@@ -67,7 +79,11 @@ pub(crate) async fn charge<'s>(admission: &'s Admission, change: Change<'_>) -> 
     let mut guard = admission.quota_queue.lock(namespace).await;
     if guard.has_in_flight() {
         let stored = list_quotas(admission, namespace).await?;
-        let updates = stored.iter().filter(|quota| is_affected(quota)).map(|quota| stack_charge(&guard, &quota.object, change)).collect();
+        let updates = stored
+            .iter()
+            .filter(|quota| is_affected(quota))
+            .map(|quota| stack_charge(&guard, &quota.object, change))
+            .collect();
         if let Some(updates) = updates {
             return Ok(guard.charge(updates).await);
         }
@@ -75,13 +91,19 @@ pub(crate) async fn charge<'s>(admission: &'s Admission, change: Change<'_>) -> 
     // Reject only on the basis of committed usage, because an in-flight charge may still fail.
     guard.drain().await;
     let mut updates = Vec::new();
-    for stored in list_quotas(admission, namespace).await?.iter().filter(|quota| is_affected(quota)) {
+    for stored in list_quotas(admission, namespace).await?.iter().filter(|quota| is_affected(quota))
+    {
         let mut quota = stored.object.clone();
-        let revision = meta::resource_version(&quota).parse().map_err(|_| Status::internal("stored quota has no resourceVersion"))?;
+        let revision = meta::resource_version(&quota)
+            .parse()
+            .map_err(|_| Status::internal("stored quota has no resourceVersion"))?;
         if !quota::has_recorded_usage(&quota) {
-            quota["status"] = quota::status(&quota, &compute_usage(admission, &quota, namespace).await?);
+            quota["status"] =
+                quota::status(&quota, &compute_usage(admission, &quota, namespace).await?);
         }
-        if let Some(used) = quota::charge(&quota, change.kind, change.old, change.new).map_err(forbidden)? {
+        if let Some(used) =
+            quota::charge(&quota, change.kind, change.old, change.new).map_err(forbidden)?
+        {
             updates.push(build_update(&quota, Expect::Revision(revision), &used));
         }
     }
@@ -110,7 +132,8 @@ async fn list_quotas(admission: &Admission, namespace: &str) -> ApiResult<Vec<Ar
 
 /// Returns whether the change is to `quota` itself, which is not charged for its own writes.
 fn is_self_update(change: Change<'_>, quota: &Value) -> bool {
-    KindStrategy::for_kind(change.kind).quota == QuotaPolicy::ChargedToOthers && change.name() == meta::name(quota)
+    KindStrategy::for_kind(change.kind).quota == QuotaPolicy::ChargedToOthers
+        && change.name() == meta::name(quota)
 }
 
 fn key(quota: &Value) -> String {
@@ -125,10 +148,18 @@ fn build_update(quota: &Value, expect: Expect, used: &Amounts) -> QuotaUpdate {
 }
 
 /// Computes the usage of a quota whose status has not been populated yet.
-async fn compute_usage(admission: &Admission, quota: &Value, namespace: &str) -> ApiResult<Amounts> {
+async fn compute_usage(
+    admission: &Admission,
+    quota: &Value,
+    namespace: &str,
+) -> ApiResult<Amounts> {
     let mut used = Amounts::new();
     for kind in kinds::kinds().iter().filter(|kind| quota::may_count(quota, kind)) {
-        let page = admission.storage.store.list(&keys::collection(kind, Some(namespace)), None, 0, None).await?;
+        let page = admission
+            .storage
+            .store
+            .list(&keys::collection(kind, Some(namespace)), None, 0, None)
+            .await?;
         for entry in &page.entries {
             let object = keys::decode(kind, entry)?;
             pod_resources::add(&mut used, &quota::charged_usage(quota, kind, Some(&object)));

@@ -52,7 +52,9 @@ impl Default for QuotaLocks {
 
 impl QuotaLocks {
     pub(super) async fn lock(&self, namespace: &str) -> QuotaGuard<'_> {
-        let hash = namespace.bytes().fold(0usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(usize::from(byte)));
+        let hash = namespace
+            .bytes()
+            .fold(0usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(usize::from(byte)));
         let shard = &self.0[hash % QUOTA_LOCK_SHARDS];
         let mut guard = QuotaGuard { shard, last: shard.last.lock().await };
         if shard.commit_failed.load(Ordering::Relaxed) {
@@ -85,7 +87,11 @@ impl<'a> QuotaGuard<'a> {
     }
 
     pub(super) async fn charge(self, updates: Vec<QuotaUpdate>) -> Charge<'a> {
-        Charge(Some(PendingCharge { _in_flight: self.shard.in_flight.read().await, guard: self, updates }))
+        Charge(Some(PendingCharge {
+            _in_flight: self.shard.in_flight.read().await,
+            guard: self,
+            updates,
+        }))
     }
 }
 
@@ -102,9 +108,19 @@ struct PendingCharge<'a> {
 impl Charge<'_> {
     /// Commits `transaction` together with the quota updates. On a quota conflict the caller must
     /// charge again.
-    pub(crate) async fn commit(self, store: &dyn Store, mut transaction: Transaction) -> Result<Committed, Error> {
-        let Some(PendingCharge { mut guard, updates, _in_flight }) = self.0 else { return store.commit(transaction).await };
-        let put = |update: &QuotaUpdate| Op::Put { key: update.key.clone(), expect: update.expect.clone(), value: update.value.clone() };
+    pub(crate) async fn commit(
+        self,
+        store: &dyn Store,
+        mut transaction: Transaction,
+    ) -> Result<Committed, Error> {
+        let Some(PendingCharge { mut guard, updates, _in_flight }) = self.0 else {
+            return store.commit(transaction).await;
+        };
+        let put = |update: &QuotaUpdate| Op::Put {
+            key: update.key.clone(),
+            expect: update.expect.clone(),
+            value: update.value.clone(),
+        };
         transaction.ops.extend(updates.iter().map(put));
         let mut commit = store.commit(transaction);
         if !store.preserves_order() {
@@ -114,7 +130,9 @@ impl Charge<'_> {
             return outcome;
         }
         let updates: Vec<Arc<QuotaUpdate>> = updates.into_iter().map(Arc::new).collect();
-        guard.last.extend(updates.iter().map(|update| (update.key.clone(), Arc::downgrade(update))));
+        guard
+            .last
+            .extend(updates.iter().map(|update| (update.key.clone(), Arc::downgrade(update))));
         let shard = guard.shard;
         drop(guard);
         commit.await.inspect_err(|_| shard.commit_failed.store(true, Ordering::Relaxed))

@@ -32,22 +32,36 @@ pub(super) async fn mutate(review: &Review<'_>, pod: &mut Value) -> ApiResult<Na
             DecodedObject::unstored(Value::Null)
         }
         None => {
-            let reason = format!("error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found");
+            let reason = format!(
+                "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" \
+                 not found"
+            );
             return Err(Status::forbidden(review.kind, review.display_name, &reason).into());
         }
     };
-    let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(defaults) };
+    let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else {
+        return Ok(defaults);
+    };
     let pod_automount = spec["automountServiceAccountToken"].as_bool();
-    if pod_automount.or_else(|| account.object["automountServiceAccountToken"].as_bool()).unwrap_or(true) && token_volume::mount(admission, spec) {
-        let config_maps = kinds::by_kind("v1", "ConfigMap").filter(|_| admission.cluster.root_ca.get().is_some());
+    if pod_automount
+        .or_else(|| account.object["automountServiceAccountToken"].as_bool())
+        .unwrap_or(true)
+        && token_volume::mount(admission, spec)
+    {
+        let config_maps =
+            kinds::by_kind("v1", "ConfigMap").filter(|_| admission.cluster.root_ca.get().is_some());
         if let Some(config_maps) = config_maps
-            && lookup::find(&admission.storage, config_maps, Some(namespace), ROOT_CA).await?.is_none()
+            && lookup::find(&admission.storage, config_maps, Some(namespace), ROOT_CA)
+                .await?
+                .is_none()
         {
             defaults = NamespaceDefaults::Missing;
         }
     }
     let credentials = &account.object["imagePullSecrets"];
-    if spec["imagePullSecrets"].as_array().is_none_or(Vec::is_empty) && credentials.as_array().is_some_and(|list| !list.is_empty()) {
+    if spec["imagePullSecrets"].as_array().is_none_or(Vec::is_empty)
+        && credentials.as_array().is_some_and(|list| !list.is_empty())
+    {
         spec["imagePullSecrets"] = credentials.clone();
     }
     Ok(defaults)

@@ -31,10 +31,22 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 pub(super) async fn mutate(review: &Review<'_>, secret: &mut Value) -> ApiResult<()> {
     let (Some(namespace), true) = (review.namespace, secret["type"] == TYPE) else { return Ok(()) };
     // Validation reports a missing name.
-    let account = secret["metadata"]["annotations"][ACCOUNT_NAME].as_str().filter(|name| !name.is_empty());
-    let (Some(accounts), Some(name)) = (kinds::by_kind("v1", "ServiceAccount"), account.map(str::to_owned)) else { return Ok(()) };
-    let Some(account) = lookup::find(&review.admission.storage, accounts, Some(namespace), &name).await? else {
-        return Err(Status::forbidden(review.kind, review.display_name, &format!("serviceaccount \"{name}\" not found")).into());
+    let account =
+        secret["metadata"]["annotations"][ACCOUNT_NAME].as_str().filter(|name| !name.is_empty());
+    let (Some(accounts), Some(name)) =
+        (kinds::by_kind("v1", "ServiceAccount"), account.map(str::to_owned))
+    else {
+        return Ok(());
+    };
+    let Some(account) =
+        lookup::find(&review.admission.storage, accounts, Some(namespace), &name).await?
+    else {
+        return Err(Status::forbidden(
+            review.kind,
+            review.display_name,
+            &format!("serviceaccount \"{name}\" not found"),
+        )
+        .into());
     };
     secret["metadata"]["annotations"][ACCOUNT_UID] = json!(meta::uid(&account.object));
     if !secret["data"].is_object() {
@@ -46,16 +58,27 @@ pub(super) async fn mutate(review: &Review<'_>, secret: &mut Value) -> ApiResult
     }
     // A dry run must not issue a token.
     if !review.dry_run {
-        secret["data"]["token"] =
-            json!(STANDARD.encode(tokens::issue_for_secret(&review.admission.authenticator, namespace, &account.object, secret)?));
+        secret["data"]["token"] = json!(STANDARD.encode(tokens::issue_for_secret(
+            &review.admission.authenticator,
+            namespace,
+            &account.object,
+            secret
+        )?));
     }
     Ok(())
 }
 
 /// Removes the token from a create response unless the caller may read the Secret. Upstream adds
 /// the token after creation, so it requires read access there too.
-pub(crate) async fn redact_token(authorizer: &Authorizer, caller: &Identity, kind: &Kind, created: Arc<DecodedObject>) -> ApiResult<Arc<DecodedObject>> {
-    if created.object["type"] != TYPE || !KindStrategy::for_kind(kind).admission.contains(&Plugin::TokenSecret) {
+pub(crate) async fn redact_token(
+    authorizer: &Authorizer,
+    caller: &Identity,
+    kind: &Kind,
+    created: Arc<DecodedObject>,
+) -> ApiResult<Arc<DecodedObject>> {
+    if created.object["type"] != TYPE
+        || !KindStrategy::for_kind(kind).admission.contains(&Plugin::TokenSecret)
+    {
         return Ok(created);
     }
     let attributes = ResourceAttributes {

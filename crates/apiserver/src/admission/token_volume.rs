@@ -19,19 +19,27 @@ pub const POD_TOKEN_SECONDS: i64 = 3607;
 /// Mounts the token in every container that has no mount at that path. Returns whether any mount
 /// was added.
 pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
-    let mut volume_names = spec["volumes"].as_array().into_iter().flatten().filter_map(|volume| volume["name"].as_str());
+    let mut volume_names = spec["volumes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|volume| volume["name"].as_str());
     let existing = volume_names.find(|name| name.starts_with(VOLUME_PREFIX)).map(str::to_owned);
-    let name = existing.clone().unwrap_or_else(|| names::generate(VOLUME_PREFIX, admission.identifiers.suffix()));
+    let name = existing
+        .clone()
+        .unwrap_or_else(|| names::generate(VOLUME_PREFIX, admission.identifiers.suffix()));
     let mut needed = false;
     for list in ["initContainers", "containers"] {
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             let mounts = container["volumeMounts"].as_array().cloned().unwrap_or_default();
-            if !container.is_object() || mounts.iter().any(|mount| mount["mountPath"] == MOUNT_PATH) {
+            if !container.is_object() || mounts.iter().any(|mount| mount["mountPath"] == MOUNT_PATH)
+            {
                 continue;
             }
             needed = true;
             let token_mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
-            container["volumeMounts"] = Value::Array(mounts.into_iter().chain([token_mount]).collect());
+            container["volumeMounts"] =
+                Value::Array(mounts.into_iter().chain([token_mount]).collect());
         }
     }
     if needed && existing.is_none() {
@@ -43,9 +51,26 @@ pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
 }
 
 fn volume(name: &str) -> Value {
-    json!({"name": name, "projected": {"sources": [
-        {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
-        {"configMap": {"name": service_account::ROOT_CA, "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-        {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
-    ]}})
+    json!({
+        "name": name,
+        "projected": {
+            "sources": [
+                {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
+                {
+                    "configMap": {
+                        "name": service_account::ROOT_CA,
+                        "items": [{"key": "ca.crt", "path": "ca.crt"}],
+                    },
+                },
+                {
+                    "downwardAPI": {
+                        "items": [{
+                            "path": "namespace",
+                            "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"},
+                        }],
+                    },
+                },
+            ],
+        },
+    })
 }

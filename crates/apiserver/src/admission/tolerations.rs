@@ -23,14 +23,25 @@ pub(super) fn mutate(review: &Review<'_>, object: &mut Value) {
     // If nothing is configured, the Pod strategy adds the default.
     let Some(config) = review.admission.tolerations.get() else { return };
     let mut tolerations = object["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
-    for (key, seconds) in [("node.kubernetes.io/not-ready", config.not_ready), ("node.kubernetes.io/unreachable", config.unreachable)] {
-        let string_field = |toleration: &Value, field: &str| toleration[field].as_str().unwrap_or("").to_owned();
+    for (key, seconds) in [
+        ("node.kubernetes.io/not-ready", config.not_ready),
+        ("node.kubernetes.io/unreachable", config.unreachable),
+    ] {
+        let string_field =
+            |toleration: &Value, field: &str| toleration[field].as_str().unwrap_or("").to_owned();
         let is_tolerated = tolerations.iter().any(|toleration| {
-            let (toleration_key, effect) = (string_field(toleration, "key"), string_field(toleration, "effect"));
-            (toleration_key == key || toleration_key.is_empty()) && (effect.is_empty() || effect == "NoExecute")
+            let (toleration_key, effect) =
+                (string_field(toleration, "key"), string_field(toleration, "effect"));
+            (toleration_key == key || toleration_key.is_empty())
+                && (effect.is_empty() || effect == "NoExecute")
         });
         if !is_tolerated {
-            tolerations.push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}));
+            tolerations.push(json!({
+                "key": key,
+                "operator": "Exists",
+                "effect": "NoExecute",
+                "tolerationSeconds": seconds,
+            }));
         }
     }
     object["spec"]["tolerations"] = Value::Array(tolerations);

@@ -15,9 +15,16 @@ pub(crate) type Labels = Vec<(&'static str, Value)>;
 
 /// Returns the topology labels of `node`. The result is empty if `node` is empty or does not exist.
 pub(crate) async fn for_node(storage: &Storage, node: &str) -> ApiResult<Labels> {
-    let Some(nodes) = kinds::by_kind("v1", "Node").filter(|_| !node.is_empty()) else { return Ok(Labels::new()) };
-    let Some(node) = lookup::find(storage, nodes, None, node).await? else { return Ok(Labels::new()) };
-    Ok(TOPOLOGY_KEYS.into_iter().filter_map(|key| Some((key, node.object["metadata"]["labels"].get(key)?.clone()))).collect())
+    let Some(nodes) = kinds::by_kind("v1", "Node").filter(|_| !node.is_empty()) else {
+        return Ok(Labels::new());
+    };
+    let Some(node) = lookup::find(storage, nodes, None, node).await? else {
+        return Ok(Labels::new());
+    };
+    Ok(TOPOLOGY_KEYS
+        .into_iter()
+        .filter_map(|key| Some((key, node.object["metadata"]["labels"].get(key)?.clone())))
+        .collect())
 }
 
 /// Copies `labels` to the Pod, overwriting its own, because they describe where it actually runs.

@@ -11,10 +11,16 @@ use super::Authenticator;
 use crate::{error::ApiResult, identity::Identity, storage::lookup};
 
 /// Returns the token's identity, or the reason for rejecting it.
-pub(crate) async fn authenticate(authenticator: &Authenticator, token: &Token) -> ApiResult<Result<Identity, String>> {
-    let Some(kind) = kinds::by_kind("v1", "Secret") else { return Ok(Err("the Secret kind is not served".into())) };
+pub(crate) async fn authenticate(
+    authenticator: &Authenticator,
+    token: &Token,
+) -> ApiResult<Result<Identity, String>> {
+    let Some(kind) = kinds::by_kind("v1", "Secret") else {
+        return Ok(Err("the Secret kind is not served".into()));
+    };
     let name = format!("{SECRET_PREFIX}{}", token.id);
-    let Some(secret) = lookup::find(&authenticator.storage, kind, Some(NAMESPACE), &name).await? else {
+    let Some(secret) = lookup::find(&authenticator.storage, kind, Some(NAMESPACE), &name).await?
+    else {
         return Ok(Err(format!("token {} not found", token.id)));
     };
     if meta::is_deleting(&secret.object) {

@@ -19,7 +19,9 @@ use piecework_api::{bootstrap_token::Token, status::Status};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::static_tokens::StaticTokens;
-use crate::{error::ApiResult, identity::Identity, pki::TokenKey, random::Identifiers, storage::Storage};
+use crate::{
+    error::ApiResult, identity::Identity, pki::TokenKey, random::Identifiers, storage::Storage,
+};
 
 /// The keys and tokens that credentials are verified against.
 pub(crate) struct Authenticator {
@@ -30,7 +32,11 @@ pub(crate) struct Authenticator {
 }
 
 impl Authenticator {
-    pub(crate) fn new(storage: Arc<Storage>, identifiers: Arc<Identifiers>, token_key: TokenKey) -> Self {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        identifiers: Arc<Identifiers>,
+        token_key: TokenKey,
+    ) -> Self {
         Authenticator { storage, identifiers, token_key, static_tokens: OnceLock::new() }
     }
 }
@@ -43,7 +49,11 @@ pub(crate) fn from_certificate(der: &[u8]) -> Option<Identity> {
     if user.is_empty() {
         return None;
     }
-    let groups = subject.iter_organization().filter_map(|group| group.as_str().ok()).map(str::to_owned).collect();
+    let groups = subject
+        .iter_organization()
+        .filter_map(|group| group.as_str().ok())
+        .map(str::to_owned)
+        .collect();
     Some(Identity { user, groups, ..Identity::default() })
 }
 
@@ -79,8 +89,12 @@ pub(crate) async fn authenticate_token(
     token: &str,
     audiences: &[String],
 ) -> ApiResult<Result<(Identity, Vec<String>), String>> {
-    let server_audiences: Vec<String> = audiences.iter().filter(|audience| *audience == tokens::ISSUER).cloned().collect();
-    let identity = match (authenticator.static_tokens.get().and_then(|tokens| tokens.identity(token)), Token::parse(token)) {
+    let server_audiences: Vec<String> =
+        audiences.iter().filter(|audience| *audience == tokens::ISSUER).cloned().collect();
+    let identity = match (
+        authenticator.static_tokens.get().and_then(|tokens| tokens.identity(token)),
+        Token::parse(token),
+    ) {
         (Some(identity), _) => Ok(identity.clone()),
         (None, Some(token)) => bootstrap_tokens::authenticate(authenticator, &token).await?,
         (None, None) => return tokens::authenticate(authenticator, token, audiences).await,
@@ -103,14 +117,21 @@ const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 /// Moves a subprotocol token to the `Authorization` header, so that it is neither negotiated as a
 /// protocol nor forwarded.
 pub(crate) fn take_protocol_token(headers: &mut HeaderMap) {
-    let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|line| line.to_str().ok());
+    let lines =
+        headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|line| line.to_str().ok());
     let protocols = lines.flat_map(|line| line.split(',')).map(str::trim);
-    let (tokens, others): (Vec<&str>, Vec<&str>) = protocols.partition(|protocol| protocol.starts_with(TOKEN_PROTOCOL));
-    let Some(token) = tokens.first().and_then(|protocol| protocol.strip_prefix(TOKEN_PROTOCOL)) else { return };
+    let (tokens, others): (Vec<&str>, Vec<&str>) =
+        protocols.partition(|protocol| protocol.starts_with(TOKEN_PROTOCOL));
+    let Some(token) = tokens.first().and_then(|protocol| protocol.strip_prefix(TOKEN_PROTOCOL))
+    else {
+        return;
+    };
     // Invalid base64 becomes a token that fails authentication.
-    let token = BASE64_URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    let value =
-        token.and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok()).unwrap_or(HeaderValue::from_static("Bearer -"));
+    let token =
+        BASE64_URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let value = token
+        .and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok())
+        .unwrap_or(HeaderValue::from_static("Bearer -"));
     let others = HeaderValue::from_str(&others.join(", ")).ok().filter(|others| !others.is_empty());
     headers.entry(AUTHORIZATION).or_insert(value);
     match others {
@@ -136,21 +157,33 @@ mod tests {
     fn extracts_token_from_websocket_protocol() {
         // (protocols sent, protocols left, token)
         let cases = [
-            ("base64url.bearer.authorization.k8s.io.dG9rZW4, v4.channel.k8s.io", Some("v4.channel.k8s.io"), Some("token")),
+            (
+                "base64url.bearer.authorization.k8s.io.dG9rZW4, v4.channel.k8s.io",
+                Some("v4.channel.k8s.io"),
+                Some("token"),
+            ),
             ("a,b,base64url.bearer.authorization.k8s.io.dG9rZW4", Some("a, b"), Some("token")),
             ("base64url.bearer.authorization.k8s.io.dG9rZW4", None, Some("token")),
             ("base64url.bearer.authorization.k8s.io.!, x", Some("x"), Some("-")),
             ("v4.channel.k8s.io", Some("v4.channel.k8s.io"), None),
         ];
         for (sent, remaining, token) in cases {
-            let mut headers = HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(sent))]);
+            let mut headers =
+                HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(sent))]);
             take_protocol_token(&mut headers);
-            assert_eq!(headers.get(SEC_WEBSOCKET_PROTOCOL).map(|value| value.to_str().unwrap()), remaining, "{sent}");
+            assert_eq!(
+                headers.get(SEC_WEBSOCKET_PROTOCOL).map(|value| value.to_str().unwrap()),
+                remaining,
+                "{sent}"
+            );
             assert_eq!(bearer_token(&headers), token, "{sent}");
         }
         let mut both = HeaderMap::from_iter([
             (AUTHORIZATION, HeaderValue::from_static("Bearer own")),
-            (SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("base64url.bearer.authorization.k8s.io.dG9rZW4")),
+            (
+                SEC_WEBSOCKET_PROTOCOL,
+                HeaderValue::from_static("base64url.bearer.authorization.k8s.io.dG9rZW4"),
+            ),
         ]);
         take_protocol_token(&mut both);
         assert_eq!(bearer_token(&both), Some("own"));

@@ -27,8 +27,13 @@ impl StaticTokens {
     /// Returns [`StartError::Tokens`] if the file cannot be read and [`StartError::Token`] if a
     /// line is malformed.
     pub fn read(path: &Path) -> Result<Self, StartError> {
-        let text = std::fs::read_to_string(path).map_err(|source| StartError::Tokens { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|(line, reason)| StartError::Token { path: path.to_owned(), line, reason })
+        let text = std::fs::read_to_string(path)
+            .map_err(|source| StartError::Tokens { path: path.to_owned(), source })?;
+        Self::parse(&text).map_err(|(line, reason)| StartError::Token {
+            path: path.to_owned(),
+            line,
+            reason,
+        })
     }
 
     /// Parses a token file. The error holds the 1-based line number and the reason.
@@ -38,8 +43,12 @@ impl StaticTokens {
             if line.trim().is_empty() || line.trim_start().starts_with('#') {
                 continue;
             }
-            let warn = |problem: &str| tracing::warn!("--token-auth-file, line {number}: {problem}");
-            let record = parse_record(line).ok_or((number, "invalid CSV quoting: quote the whole field and double any quote inside it"))?;
+            let warn =
+                |problem: &str| tracing::warn!("--token-auth-file, line {number}: {problem}");
+            let record = parse_record(line).ok_or((
+                number,
+                "invalid CSV quoting: quote the whole field and double any quote inside it",
+            ))?;
             let fields: Vec<&str> = record.iter().collect();
             let [token, user, uid, optional @ ..] = fields.as_slice() else {
                 return Err((number, "write TOKEN,USER,UID or TOKEN,USER,UID,\"GROUP,GROUP\""));
@@ -54,7 +63,12 @@ impl StaticTokens {
             if optional.len() > 1 {
                 warn("ignoring columns after the fourth; write several groups as \"GROUP,GROUP\"");
             }
-            let groups: Vec<&str> = optional.first().unwrap_or(&"").split(',').filter(|group| !group.is_empty()).collect();
+            let groups: Vec<&str> = optional
+                .first()
+                .unwrap_or(&"")
+                .split(',')
+                .filter(|group| !group.is_empty())
+                .collect();
             if [token, user].into_iter().chain(&groups).any(|value| value.trim() != *value) {
                 warn("spaces around a token, user or group are part of its value");
             }
@@ -80,7 +94,11 @@ fn parse_record(line: &str) -> Option<csv::StringRecord> {
     let mut rest = line;
     for field in &record {
         let is_quoted = rest.starts_with('"') || field.contains('"');
-        let encoded = if is_quoted { format!("\"{}\"", field.replace('"', "\"\"")) } else { field.to_owned() };
+        let encoded = if is_quoted {
+            format!("\"{}\"", field.replace('"', "\"\""))
+        } else {
+            field.to_owned()
+        };
         rest = rest.strip_prefix(&encoded)?;
         rest = rest.strip_prefix(',').unwrap_or(rest);
     }
@@ -103,7 +121,8 @@ mod tests {
             ("\u{feff}#u,old,1\n\nt,bob,", "bob", "", &[]),
         ] {
             let tokens = StaticTokens::parse(text).unwrap();
-            let expected = Identity { uid: uid.into(), ..Identity::new(user, groups) }.into_authenticated();
+            let expected =
+                Identity { uid: uid.into(), ..Identity::new(user, groups) }.into_authenticated();
             assert_eq!(tokens.identity("t"), Some(&expected), "{text}");
             assert_eq!(tokens.by_digest.len(), 1, "{text}");
         }
@@ -121,7 +140,8 @@ mod tests {
             ("t,ann,7,\"dev\nu,bob,8,system:masters", "quoting"),
             ("t,ann,7\ru,bob,8", "quoting"),
         ] {
-            let (line, message) = StaticTokens::parse(&format!("# users\n\n{record}\n")).unwrap_err();
+            let (line, message) =
+                StaticTokens::parse(&format!("# users\n\n{record}\n")).unwrap_err();
             assert!(line == 3 && message.contains(reason), "{record}: line {line}: {message}");
         }
     }

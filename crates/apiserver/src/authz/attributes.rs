@@ -39,16 +39,22 @@ impl ResourceAttributes {
         // access to it.
         let selected_name = || {
             let terms = field_selector.filter(|_| matches!(verb, "list" | "watch"))?;
-            FieldSelector::parse(kind, terms).ok()?.name().filter(|name| !name.is_empty()).map(str::to_owned)
+            FieldSelector::parse(kind, terms)
+                .ok()?
+                .name()
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned)
         };
-        let namespace = if KindStrategy::for_kind(kind).is_namespace { &path.name } else { &path.namespace };
+        let namespace =
+            if KindStrategy::for_kind(kind).is_namespace { &path.name } else { &path.namespace };
         ResourceAttributes {
             verb: verb.to_owned(),
             group: kind.group.to_owned(),
             resource: kind.plural.to_owned(),
             subresource: path.subresource.clone().unwrap_or_default(),
             namespace: namespace.clone().unwrap_or_default(),
-            // `kubectl wait` and `get NAME -w` list and watch one object, which a rule with `resourceNames` may allow.
+            // `kubectl wait` and `get NAME -w` list and watch one object, which a rule with
+            // `resourceNames` may allow.
             name: path.name.clone().or_else(selected_name).unwrap_or_default(),
             field_selector: field_selector.unwrap_or_default().to_owned(),
         }
@@ -86,7 +92,11 @@ impl ResourceAttributes {
 
     /// Returns the resource as RBAC rules name it, such as `pods` or `pods/log`.
     pub(crate) fn full_resource(&self) -> String {
-        if self.subresource.is_empty() { self.resource.clone() } else { format!("{}/{}", self.resource, self.subresource) }
+        if self.subresource.is_empty() {
+            self.resource.clone()
+        } else {
+            format!("{}/{}", self.resource, self.subresource)
+        }
     }
 }
 
@@ -94,23 +104,36 @@ impl Attributes {
     /// Builds the 403 status that denies this action to `identity`.
     pub(crate) fn forbidden_status(&self, identity: &Identity) -> Status {
         let attributes = match self {
-            Attributes::Path { verb, path } => return Status::forbidden_path(&identity.user, verb, path),
+            Attributes::Path { verb, path } => {
+                return Status::forbidden_path(&identity.user, verb, path);
+            }
             Attributes::Resource(attributes) => attributes,
         };
         let ResourceAttributes { verb, group, resource, namespace, name, .. } = attributes;
-        let qualified = if group.is_empty() { resource.clone() } else { format!("{resource}.{group}") };
+        let qualified =
+            if group.is_empty() { resource.clone() } else { format!("{resource}.{group}") };
         let subject = if name.is_empty() { qualified } else { format!("{qualified} {name:?}") };
-        let scope = if namespace.is_empty() { "at the cluster scope".to_owned() } else { format!("in the namespace {namespace:?}") };
+        let scope = if namespace.is_empty() {
+            "at the cluster scope".to_owned()
+        } else {
+            format!("in the namespace {namespace:?}")
+        };
         let mut status = Status::failure(
             403,
             "Forbidden",
             format!(
-                "{subject} is forbidden: User {:?} cannot {verb} resource {:?} in API group {group:?} {scope}",
+                "{subject} is forbidden: User {:?} cannot {verb} resource {:?} in API group \
+                 {group:?} {scope}",
                 identity.user,
                 attributes.full_resource()
             ),
         );
-        status.details = Some(Details { name: name.clone(), group: group.clone(), kind: resource.clone(), ..Details::default() });
+        status.details = Some(Details {
+            name: name.clone(),
+            group: group.clone(),
+            kind: resource.clone(),
+            ..Details::default()
+        });
         status
     }
 }
@@ -127,25 +150,34 @@ mod tests {
         let cases = [
             (
                 "/apis/batch/v1/namespaces/default/jobs/pi",
-                "jobs.batch \"pi\" is forbidden: User \"eve\" cannot get resource \"jobs\" in API group \"batch\" in the namespace \"default\"",
+                "jobs.batch \"pi\" is forbidden: User \"eve\" cannot get resource \"jobs\" in API \
+                 group \"batch\" in the namespace \"default\"",
             ),
             (
                 "/api/v1/namespaces/n/pods/p/log",
-                "pods \"p\" is forbidden: User \"eve\" cannot get resource \"pods/log\" in API group \"\" in the namespace \"n\"",
+                "pods \"p\" is forbidden: User \"eve\" cannot get resource \"pods/log\" in API \
+                 group \"\" in the namespace \"n\"",
             ),
-            ("/api/v1/pods", "pods is forbidden: User \"eve\" cannot get resource \"pods\" in API group \"\" at the cluster scope"),
+            (
+                "/api/v1/pods",
+                "pods is forbidden: User \"eve\" cannot get resource \"pods\" in API group \"\" \
+                 at the cluster scope",
+            ),
             (
                 "/api/v1/namespaces/n",
-                "namespaces \"n\" is forbidden: User \"eve\" cannot get resource \"namespaces\" in API group \"\" in the namespace \"n\"",
+                "namespaces \"n\" is forbidden: User \"eve\" cannot get resource \"namespaces\" \
+                 in API group \"\" in the namespace \"n\"",
             ),
             (
                 "/api/v1/nodes/x",
-                "nodes \"x\" is forbidden: User \"eve\" cannot get resource \"nodes\" in API group \"\" at the cluster scope",
+                "nodes \"x\" is forbidden: User \"eve\" cannot get resource \"nodes\" in API \
+                 group \"\" at the cluster scope",
             ),
         ];
         for (path, expected) in cases {
             let Target::Resource(resource) = parse(path) else { panic!("{path}") };
-            let status = Attributes::Resource(ResourceAttributes::new("get", &resource, None)).forbidden_status(&eve);
+            let status = Attributes::Resource(ResourceAttributes::new("get", &resource, None))
+                .forbidden_status(&eve);
             assert_eq!((status.code, status.message.as_str()), (403, expected));
             assert_eq!(status.details.unwrap().kind, resource.kind.plural);
         }
@@ -153,17 +185,21 @@ mod tests {
             (
                 Verb::Create,
                 "/apis/kubernetes.dask.org/v1/namespaces/n/daskclusters",
-                "daskclusters.kubernetes.dask.org is forbidden: User \"eve\" cannot create resource \"daskclusters\" in API group \"kubernetes.dask.org\" in the namespace \"n\"",
+                "daskclusters.kubernetes.dask.org is forbidden: User \"eve\" cannot create \
+                 resource \"daskclusters\" in API group \"kubernetes.dask.org\" in the namespace \
+                 \"n\"",
             ),
             (
                 Verb::Patch,
                 "/apis/example.com/v1/things/x/status",
-                "things.example.com \"x\" is forbidden: User \"eve\" cannot patch resource \"things/status\" in API group \"example.com\" at the cluster scope",
+                "things.example.com \"x\" is forbidden: User \"eve\" cannot patch resource \
+                 \"things/status\" in API group \"example.com\" at the cluster scope",
             ),
             (
                 Verb::Delete,
                 "/api/v1/things",
-                "things is forbidden: User \"eve\" cannot deletecollection resource \"things\" in API group \"\" at the cluster scope",
+                "things is forbidden: User \"eve\" cannot deletecollection resource \"things\" in \
+                 API group \"\" at the cluster scope",
             ),
         ];
         for (verb, path, expected) in unserved {
@@ -174,6 +210,9 @@ mod tests {
             assert_eq!(ResourceAttributes::from_unserved_path(Verb::Create, path), None, "{path}");
         }
         let path = Attributes::Path { verb: "get".into(), path: "/metrics".into() };
-        assert_eq!(path.forbidden_status(&eve).message, "forbidden: User \"eve\" cannot get path \"/metrics\"");
+        assert_eq!(
+            path.forbidden_status(&eve).message,
+            "forbidden: User \"eve\" cannot get path \"/metrics\""
+        );
     }
 }

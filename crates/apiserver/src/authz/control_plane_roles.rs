@@ -38,7 +38,13 @@ struct Grant {
 
 impl Grant {
     fn new(name: &str, subjects: Vec<Value>, rules: Vec<Rule>) -> Self {
-        Grant { namespace: None, role_name: name.to_owned(), binding_name: name.to_owned(), subjects, rules }
+        Grant {
+            namespace: None,
+            role_name: name.to_owned(),
+            binding_name: name.to_owned(),
+            subjects,
+            rules,
+        }
     }
 
     /// With `--use-service-account-credentials` each controller runs as its own ServiceAccount.
@@ -61,14 +67,17 @@ impl Grant {
     }
 
     fn to_binding(&self) -> Value {
-        let mut binding = self.new_object(&format!("{}Binding", self.role_kind()), &self.binding_name);
+        let mut binding =
+            self.new_object(&format!("{}Binding", self.role_kind()), &self.binding_name);
         binding["subjects"] = json!(self.subjects);
-        binding["roleRef"] = json!({"apiGroup": GROUP, "kind": self.role_kind(), "name": self.role_name});
+        binding["roleRef"] =
+            json!({"apiGroup": GROUP, "kind": self.role_kind(), "name": self.role_name});
         binding
     }
 
     fn new_object(&self, kind: &str, name: &str) -> Value {
-        let mut object = json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata(name)});
+        let mut object =
+            json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata(name)});
         if let Some(namespace) = self.namespace {
             object["metadata"]["namespace"] = json!(namespace);
         }
@@ -90,8 +99,13 @@ pub(crate) fn bindings() -> impl Iterator<Item = Value> {
 }
 
 fn grants() -> impl Iterator<Item = Grant> {
-    let controllers =
-        [workload_controllers(), cluster_controllers(), endpoint_controllers(), volume_controllers(), credential_controllers()];
+    let controllers = [
+        workload_controllers(),
+        cluster_controllers(),
+        endpoint_controllers(),
+        volume_controllers(),
+        credential_controllers(),
+    ];
     components().into_iter().chain(controllers.into_iter().flatten())
 }
 
@@ -105,13 +119,17 @@ fn components() -> Vec<Grant> {
     let authentication = Grant::new(
         "extension-apiserver-authentication-reader",
         vec![user(MANAGER), user(SCHEDULER)],
-        vec![restrict(Rule::new(READ, CORE, &["configmaps"]), &["extension-apiserver-authentication"])],
+        vec![restrict(
+            Rule::new(READ, CORE, &["configmaps"]),
+            &["extension-apiserver-authentication"],
+        )],
     );
     vec![
         Grant::new(SCHEDULER, vec![user(SCHEDULER)], scheduler_rules()),
         Grant::new("system:volume-scheduler", vec![user(SCHEDULER)], volumes),
         Grant::new(MANAGER, vec![user(MANAGER)], manager_rules()),
-        Grant { binding_name: format!("system::{}", authentication.role_name), ..authentication }.in_namespace(SYSTEM),
+        Grant { binding_name: format!("system::{}", authentication.role_name), ..authentication }
+            .in_namespace(SYSTEM),
         leader_locking("kube-scheduler"),
         leader_locking("kube-controller-manager"),
     ]
@@ -119,10 +137,25 @@ fn components() -> Vec<Grant> {
 
 fn scheduler_rules() -> Vec<Rule> {
     vec![
-        Rule::new(READ, CORE, &["namespaces", "nodes", "persistentvolumeclaims", "persistentvolumes", "replicationcontrollers", "services"]),
+        Rule::new(
+            READ,
+            CORE,
+            &[
+                "namespaces",
+                "nodes",
+                "persistentvolumeclaims",
+                "persistentvolumes",
+                "replicationcontrollers",
+                "services",
+            ],
+        ),
         Rule::new(READ, &["apps"], &["replicasets", "statefulsets"]),
         Rule::new(READ, &["policy"], &["poddisruptionbudgets"]),
-        Rule::new(READ, &["storage.k8s.io"], &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"]),
+        Rule::new(
+            READ,
+            &["storage.k8s.io"],
+            &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"],
+        ),
         Rule::new(READ, &["resource.k8s.io"], &["deviceclasses", "resourceslices"]),
         read_and(MODIFY, &["resource.k8s.io"], &["resourceclaims"]),
         read_and(&["delete"], CORE, &["pods"]),
@@ -144,7 +177,10 @@ fn manager_rules() -> Vec<Rule> {
         Rule::new(&["create", "get", "update"], CORE, &["serviceaccounts"]),
         Rule::new(&["create"], CORE, &["serviceaccounts/token"]),
         Rule::new(&["create"], COORDINATION, &["leases"]),
-        restrict(Rule::new(&["get", "update"], COORDINATION, &["leases"]), &["kube-controller-manager"]),
+        restrict(
+            Rule::new(&["get", "update"], COORDINATION, &["leases"]),
+            &["kube-controller-manager"],
+        ),
         review_tokens(),
         review_access(),
         record_events(),
@@ -193,7 +229,10 @@ fn workload_controllers() -> Vec<Grant> {
     vec![
         Grant::for_controller("job-controller", jobs),
         Grant::for_controller("cronjob-controller", cron_jobs),
-        Grant::for_controller("ttl-after-finished-controller", vec![read_and(&["delete"], BATCH, &["jobs"]), record_events()]),
+        Grant::for_controller(
+            "ttl-after-finished-controller",
+            vec![read_and(&["delete"], BATCH, &["jobs"]), record_events()],
+        ),
         Grant::for_controller("disruption-controller", disruptions),
         Grant::for_controller("pod-garbage-collector", pods),
     ]
@@ -211,13 +250,26 @@ fn cluster_controllers() -> Vec<Grant> {
         Rule::new(MODIFY, CORE, &["nodes/status", "pods/status"]),
         record_events(),
     ];
-    let quotas = vec![Rule::new(LIST_WATCH, ANY, ANY), Rule::new(UPDATE, CORE, &["resourcequotas/status"]), record_events()];
+    let quotas = vec![
+        Rule::new(LIST_WATCH, ANY, ANY),
+        Rule::new(UPDATE, CORE, &["resourcequotas/status"]),
+        record_events(),
+    ];
     let aggregation = vec![read_and(&["escalate", "patch", "update"], &[GROUP], &["clusterroles"])];
     vec![
-        Grant::for_controller("generic-garbage-collector", vec![read_and(&["delete", "patch", "update"], ANY, ANY), record_events()]),
+        Grant::for_controller(
+            "generic-garbage-collector",
+            vec![read_and(&["delete", "patch", "update"], ANY, ANY), record_events()],
+        ),
         Grant::for_controller("namespace-controller", namespaces),
         Grant::for_controller("node-controller", nodes),
-        Grant::for_controller("ttl-controller", vec![Rule::new(&["list", "patch", "update", "watch"], CORE, &["nodes"]), record_events()]),
+        Grant::for_controller(
+            "ttl-controller",
+            vec![
+                Rule::new(&["list", "patch", "update", "watch"], CORE, &["nodes"]),
+                record_events(),
+            ],
+        ),
         Grant::for_controller("resourcequota-controller", quotas),
         Grant::for_controller("clusterrole-aggregation-controller", aggregation),
     ]
@@ -230,8 +282,18 @@ fn endpoint_controllers() -> Vec<Grant> {
     };
     vec![
         grant("endpoint-controller", &["pods", "services"], "", "endpoints"),
-        grant("endpointslice-controller", &["nodes", "pods", "services"], "discovery.k8s.io", "endpointslices"),
-        grant("endpointslicemirroring-controller", &["endpoints", "services"], "discovery.k8s.io", "endpointslices"),
+        grant(
+            "endpointslice-controller",
+            &["nodes", "pods", "services"],
+            "discovery.k8s.io",
+            "endpointslices",
+        ),
+        grant(
+            "endpointslicemirroring-controller",
+            &["endpoints", "services"],
+            "discovery.k8s.io",
+            "endpointslices",
+        ),
     ]
 }
 
@@ -251,37 +313,72 @@ fn volume_controllers() -> Vec<Grant> {
     ];
     vec![
         Grant::for_controller("persistent-volume-binder", binder),
-        Grant::for_controller("ephemeral-volume-controller", vec![read_and(&["create"], CORE, claims), read_pods(), record_events()]),
-        Grant::for_controller("pvc-protection-controller", vec![read_and(UPDATE, CORE, claims), read_pods(), record_events()]),
-        Grant::for_controller("pv-protection-controller", vec![read_and(UPDATE, CORE, volumes), record_events()]),
+        Grant::for_controller(
+            "ephemeral-volume-controller",
+            vec![read_and(&["create"], CORE, claims), read_pods(), record_events()],
+        ),
+        Grant::for_controller(
+            "pvc-protection-controller",
+            vec![read_and(UPDATE, CORE, claims), read_pods(), record_events()],
+        ),
+        Grant::for_controller(
+            "pv-protection-controller",
+            vec![read_and(UPDATE, CORE, volumes), record_events()],
+        ),
     ]
 }
 
 fn credential_controllers() -> Vec<Grant> {
     let kubelet_client = "kubernetes.io/kube-apiserver-client-kubelet";
-    let signers = ["kubernetes.io/kube-apiserver-client", kubelet_client, "kubernetes.io/kubelet-serving", "kubernetes.io/legacy-unknown"];
+    let signers = [
+        "kubernetes.io/kube-apiserver-client",
+        kubelet_client,
+        "kubernetes.io/kubelet-serving",
+        "kubernetes.io/legacy-unknown",
+    ];
     let certificates = vec![
         read_and(&["delete"], CERTIFICATES, &["certificatesigningrequests"]),
-        Rule::new(UPDATE, CERTIFICATES, &["certificatesigningrequests/approval", "certificatesigningrequests/status"]),
+        Rule::new(
+            UPDATE,
+            CERTIFICATES,
+            &["certificatesigningrequests/approval", "certificatesigningrequests/status"],
+        ),
         restrict(Rule::new(&["approve"], CERTIFICATES, &["signers"]), &[kubelet_client]),
         restrict(Rule::new(&["sign"], CERTIFICATES, &["signers"]), &signers),
         review_access(),
         record_events(),
     ];
     let legacy_tokens = vec![
-        restrict(Rule::new(&["get"], CORE, &["configmaps"]), &["kube-apiserver-legacy-service-account-token-tracking"]),
+        restrict(
+            Rule::new(&["get"], CORE, &["configmaps"]),
+            &["kube-apiserver-legacy-service-account-token-tracking"],
+        ),
         Rule::new(&["delete", "patch"], CORE, &["secrets"]),
     ];
-    let cluster_info =
-        vec![Rule::new(READ, CORE, &["configmaps"]), restrict(Rule::new(UPDATE, CORE, &["configmaps"]), &["cluster-info"]), record_events()];
+    let cluster_info = vec![
+        Rule::new(READ, CORE, &["configmaps"]),
+        restrict(Rule::new(UPDATE, CORE, &["configmaps"]), &["cluster-info"]),
+        record_events(),
+    ];
     vec![
         Grant::for_controller("certificate-controller", certificates),
-        Grant::for_controller("root-ca-cert-publisher", vec![Rule::new(&["create", "update"], CORE, &["configmaps"]), record_events()]),
-        Grant::for_controller("service-account-controller", vec![Rule::new(&["create"], CORE, &["serviceaccounts"]), record_events()]),
+        Grant::for_controller(
+            "root-ca-cert-publisher",
+            vec![Rule::new(&["create", "update"], CORE, &["configmaps"]), record_events()],
+        ),
+        Grant::for_controller(
+            "service-account-controller",
+            vec![Rule::new(&["create"], CORE, &["serviceaccounts"]), record_events()],
+        ),
         Grant::for_controller("legacy-service-account-token-cleaner", legacy_tokens),
         Grant::for_controller("bootstrap-signer", cluster_info).in_namespace("kube-public"),
-        Grant::for_controller("bootstrap-signer", vec![Rule::new(READ, CORE, &["secrets"])]).in_namespace(SYSTEM),
-        Grant::for_controller("token-cleaner", vec![read_and(&["delete"], CORE, &["secrets"]), record_events()]).in_namespace(SYSTEM),
+        Grant::for_controller("bootstrap-signer", vec![Rule::new(READ, CORE, &["secrets"])])
+            .in_namespace(SYSTEM),
+        Grant::for_controller(
+            "token-cleaner",
+            vec![read_and(&["delete"], CORE, &["secrets"]), record_events()],
+        )
+        .in_namespace(SYSTEM),
     ]
 }
 

@@ -45,10 +45,21 @@ pub(super) fn find_missing(held: &[Rule], requested: &[Rule]) -> Missing {
 /// count several times.
 fn weight(rule: &Rule) -> usize {
     let product = |factors: &[usize]| factors.iter().copied().fold(1, usize::saturating_mul);
-    let values = [&rule.verbs, &rule.api_groups, &rule.resources, &rule.resource_names, &rule.non_resource_urls];
+    let values = [
+        &rule.verbs,
+        &rule.api_groups,
+        &rule.resources,
+        &rule.resource_names,
+        &rule.non_resource_urls,
+    ];
     let longest = values.into_iter().flatten().map(String::len).max().unwrap_or(0);
-    let targets = product(&[rule.api_groups.len(), rule.resources.len(), rule.resource_names.len().max(1)]);
-    product(&[rule.verbs.len(), targets.saturating_add(rule.non_resource_urls.len()), 1 + longest / MAX_ECHOED_BYTES])
+    let targets =
+        product(&[rule.api_groups.len(), rule.resources.len(), rule.resource_names.len().max(1)]);
+    product(&[
+        rule.verbs.len(),
+        targets.saturating_add(rule.non_resource_urls.len()),
+        1 + longest / MAX_ECHOED_BYTES,
+    ])
 }
 
 fn single_permissions(rule: &Rule) -> Vec<Rule> {
@@ -57,22 +68,36 @@ fn single_permissions(rule: &Rule) -> Vec<Rule> {
     for verb in &rule.verbs {
         for group in &rule.api_groups {
             for resource in &rule.resources {
-                let permission = Rule { verbs: singleton(verb), api_groups: singleton(group), resources: singleton(resource), ..Rule::default() };
+                let permission = Rule {
+                    verbs: singleton(verb),
+                    api_groups: singleton(group),
+                    resources: singleton(resource),
+                    ..Rule::default()
+                };
                 if rule.resource_names.is_empty() {
                     parts.push(permission);
                 } else {
-                    parts.extend(rule.resource_names.iter().map(|name| Rule { resource_names: singleton(name), ..permission.clone() }));
+                    parts.extend(rule.resource_names.iter().map(|name| Rule {
+                        resource_names: singleton(name),
+                        ..permission.clone()
+                    }));
                 }
             }
         }
-        parts.extend(rule.non_resource_urls.iter().map(|url| Rule { verbs: singleton(verb), non_resource_urls: singleton(url), ..Rule::default() }));
+        parts.extend(rule.non_resource_urls.iter().map(|url| Rule {
+            verbs: singleton(verb),
+            non_resource_urls: singleton(url),
+            ..Rule::default()
+        }));
     }
     parts
 }
 
 /// Returns whether `held` covers a single permission.
 fn covers(held: &Rule, permission: &Rule) -> bool {
-    let covers_all = |granted: &[String], requested: &[String]| requested.iter().all(|value| matches_any(granted, value));
+    let covers_all = |granted: &[String], requested: &[String]| {
+        requested.iter().all(|value| matches_any(granted, value))
+    };
     if !covers_all(&held.verbs, &permission.verbs) {
         return false;
     }
@@ -81,10 +106,13 @@ fn covers(held: &Rule, permission: &Rule) -> bool {
     }
     let resources = permission.resources.iter().all(|requested| {
         let (resource, subresource) = requested.split_once('/').unwrap_or((requested, ""));
-        held.resources.iter().any(|granted| granted == requested || covers_resource(granted, resource, subresource))
+        held.resources
+            .iter()
+            .any(|granted| granted == requested || covers_resource(granted, resource, subresource))
     });
     let names = held.resource_names.is_empty()
-        || (!permission.resource_names.is_empty() && permission.resource_names.iter().all(|name| held.resource_names.contains(name)));
+        || (!permission.resource_names.is_empty()
+            && permission.resource_names.iter().all(|name| held.resource_names.contains(name)));
     covers_all(&held.api_groups, &permission.api_groups) && resources && names
 }
 
@@ -98,8 +126,11 @@ pub(super) fn describe(rule: &Rule) -> String {
         ("NonResourceURLs", &rule.non_resource_urls),
         ("Verbs", &rule.verbs),
     ];
-    let values: Vec<String> =
-        parts.iter().filter(|(_, list)| !list.is_empty()).map(|(name, list)| format!("{name}:{}", quote_list(list))).collect();
+    let values: Vec<String> = parts
+        .iter()
+        .filter(|(_, list)| !list.is_empty())
+        .map(|(name, list)| format!("{name}:{}", quote_list(list)))
+        .collect();
     format!("{{{}}}", values.join(", "))
 }
 
@@ -123,7 +154,10 @@ mod tests {
     #[test]
     fn reports_uncovered_permissions() {
         let rule = Rule::new;
-        let named = |name: &str| Rule { resource_names: vec![name.into()], ..rule(&["get"], &[""], &["pods"]) };
+        let named = |name: &str| Rule {
+            resource_names: vec![name.into()],
+            ..rule(&["get"], &[""], &["pods"])
+        };
         let path = |url: &str| Rule::for_paths(&["get"], &[url]);
         let cases = [
             (rule(&["get", "list"], &[""], &["pods"]), rule(&["get"], &[""], &["pods"]), ""),
@@ -133,7 +167,11 @@ mod tests {
                 r#"{APIGroups:[""], Resources:["pods"], Verbs:["list" "watch"]}"#,
             ),
             (rule(&["*"], &["*"], &["*"]), rule(&["get"], &["x"], &["pods/log", "*"]), ""),
-            (rule(&["get"], &[""], &["pods"]), rule(&["*"], &[""], &["pods"]), r#"{APIGroups:[""], Resources:["pods"], Verbs:["*"]}"#),
+            (
+                rule(&["get"], &[""], &["pods"]),
+                rule(&["*"], &[""], &["pods"]),
+                r#"{APIGroups:[""], Resources:["pods"], Verbs:["*"]}"#,
+            ),
             (rule(&["get"], &[""], &["*/log"]), rule(&["get"], &[""], &["pods/log"]), ""),
             (
                 rule(&["get"], &[""], &["pods"]),
@@ -142,14 +180,30 @@ mod tests {
             ),
             (rule(&["get"], &[""], &["pods"]), named("a"), ""),
             (named("a"), named("a"), ""),
-            (named("a"), named("b"), r#"{APIGroups:[""], Resources:["pods"], ResourceNames:["b"], Verbs:["get"]}"#),
-            (named("a"), rule(&["get"], &[""], &["pods"]), r#"{APIGroups:[""], Resources:["pods"], Verbs:["get"]}"#),
+            (
+                named("a"),
+                named("b"),
+                r#"{APIGroups:[""], Resources:["pods"], ResourceNames:["b"], Verbs:["get"]}"#,
+            ),
+            (
+                named("a"),
+                rule(&["get"], &[""], &["pods"]),
+                r#"{APIGroups:[""], Resources:["pods"], Verbs:["get"]}"#,
+            ),
             (path("/apis/*"), path("/apis/x/*"), ""),
             (path("/apis/x"), path("/apis/*"), r#"{NonResourceURLs:["/apis/*"], Verbs:["get"]}"#),
-            (rule(&["*"], &["*"], &["*"]), path("/version"), r#"{NonResourceURLs:["/version"], Verbs:["get"]}"#),
+            (
+                rule(&["*"], &["*"], &["*"]),
+                path("/version"),
+                r#"{NonResourceURLs:["/version"], Verbs:["get"]}"#,
+            ),
         ];
         for (held, requested, expected) in cases {
-            assert_eq!(describe_missing(std::slice::from_ref(&held), std::slice::from_ref(&requested)), expected, "{held:?} {requested:?}");
+            assert_eq!(
+                describe_missing(std::slice::from_ref(&held), std::slice::from_ref(&requested)),
+                expected,
+                "{held:?} {requested:?}"
+            );
         }
         // Coverage can come from several rules combined.
         let (get, list) = (rule(&["get"], &[""], &["pods"]), rule(&["list"], &[""], &["pods"]));
@@ -159,7 +213,12 @@ mod tests {
     #[test]
     fn work_is_bounded() {
         let many: Vec<String> = (0..1000).map(|n| n.to_string()).collect();
-        let requested = Rule { verbs: many.clone(), api_groups: many.clone(), resources: many, ..Rule::default() };
+        let requested = Rule {
+            verbs: many.clone(),
+            api_groups: many.clone(),
+            resources: many,
+            ..Rule::default()
+        };
         assert_eq!(describe_missing(&[Rule::all_resources()], &[requested]), "too many");
     }
 }

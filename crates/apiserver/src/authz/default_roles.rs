@@ -11,7 +11,8 @@ use crate::identity::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
 pub(super) const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
-const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
+const ALL_VERBS: &[&str] =
+    &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const AGGREGATE: &str = "rbac.authorization.k8s.io/aggregate-to-";
 const CERTIFICATES: &str = "certificates.k8s.io";
 /// While this annotation is "true", missing rules and subjects are restored at startup.
@@ -22,19 +23,34 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
     let mut roles = vec![
         role("cluster-admin", vec![Rule::all_resources(), Rule::all_paths()]),
         role("system:discovery", vec![Rule::for_paths(&["get"], DISCOVERY)]),
-        role("system:public-info-viewer", vec![Rule::for_paths(&["get"], &["/healthz", "/livez", "/readyz", "/version", "/version/"])]),
+        role(
+            "system:public-info-viewer",
+            vec![Rule::for_paths(
+                &["get"],
+                &["/healthz", "/livez", "/readyz", "/version", "/version/"],
+            )],
+        ),
         role("system:monitoring", vec![Rule::for_paths(&["get"], MONITORING)]),
         role(
             "system:service-account-issuer-discovery",
             vec![Rule::for_paths(
                 &["get"],
-                &["/.well-known/openid-configuration", "/.well-known/openid-configuration/", "/openid/v1/jwks", "/openid/v1/jwks/"],
+                &[
+                    "/.well-known/openid-configuration",
+                    "/.well-known/openid-configuration/",
+                    "/openid/v1/jwks",
+                    "/openid/v1/jwks/",
+                ],
             )],
         ),
         role(
             "system:basic-user",
             vec![
-                Rule::new(&["create"], &["authorization.k8s.io"], &["selfsubjectaccessreviews", "selfsubjectrulesreviews"]),
+                Rule::new(
+                    &["create"],
+                    &["authorization.k8s.io"],
+                    &["selfsubjectaccessreviews", "selfsubjectrulesreviews"],
+                ),
                 Rule::new(&["create"], &["authentication.k8s.io"], &["selfsubjectreviews"]),
             ],
         ),
@@ -48,7 +64,11 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
         role("system:node", node_rules()),
         role(
             "system:node-bootstrapper",
-            vec![Rule::new(&["create", "get", "list", "watch"], &[CERTIFICATES], &["certificatesigningrequests"])],
+            vec![Rule::new(
+                &["create", "get", "list", "watch"],
+                &[CERTIFICATES],
+                &["certificatesigningrequests"],
+            )],
         ),
         csr_role("nodeclient"),
         csr_role("selfnodeclient"),
@@ -78,8 +98,16 @@ pub(crate) fn cluster_role_bindings() -> Vec<Value> {
         binding("system:monitoring", &["system:monitoring"]),
         binding("system:service-account-issuer-discovery", &["system:serviceaccounts"]),
         bind("piecework:kubelet-bootstrap", "system:node-bootstrapper", &[bootstrap_token::GROUP]),
-        bind("piecework:node-autoapprove-bootstrap", &csr_role_name("nodeclient"), &[bootstrap_token::GROUP]),
-        bind("piecework:node-autoapprove-certificate-rotation", &csr_role_name("selfnodeclient"), &[NODES]),
+        bind(
+            "piecework:node-autoapprove-bootstrap",
+            &csr_role_name("nodeclient"),
+            &[bootstrap_token::GROUP],
+        ),
+        bind(
+            "piecework:node-autoapprove-certificate-rotation",
+            &csr_role_name("selfnodeclient"),
+            &[NODES],
+        ),
         bind("piecework:node-autoapprove-serving", &csr_role_name("selfnodeserver"), &[NODES]),
     ]
 }
@@ -89,14 +117,29 @@ pub(crate) fn namespaced_objects() -> Vec<Value> {
     // `cluster-info` publishes the cluster CA, signed with each bootstrap token, so that a joining
     // node can verify the server.
     let name = "piecework:cluster-info";
-    let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [bootstrap_token::CLUSTER_INFO], "verbs": ["get"]});
+    let rule = json!({
+        "apiGroups": [""],
+        "resources": ["configmaps"],
+        "resourceNames": [bootstrap_token::CLUSTER_INFO],
+        "verbs": ["get"],
+    });
     let mut metadata = metadata(name);
     metadata["namespace"] = json!(bootstrap_token::CLUSTER_INFO_NAMESPACE);
     vec![
-        json!({"apiVersion": format!("{GROUP}/v1"), "kind": "Role", "metadata": metadata, "rules": [rule]}),
         json!({
-            "apiVersion": format!("{GROUP}/v1"), "kind": "RoleBinding", "metadata": metadata,
-            "subjects": [{"apiGroup": GROUP, "kind": "User", "name": ANONYMOUS}, {"apiGroup": GROUP, "kind": "Group", "name": AUTHENTICATED}],
+            "apiVersion": format!("{GROUP}/v1"),
+            "kind": "Role",
+            "metadata": metadata,
+            "rules": [rule],
+        }),
+        json!({
+            "apiVersion": format!("{GROUP}/v1"),
+            "kind": "RoleBinding",
+            "metadata": metadata,
+            "subjects": [
+                {"apiGroup": GROUP, "kind": "User", "name": ANONYMOUS},
+                {"apiGroup": GROUP, "kind": "Group", "name": AUTHENTICATED}
+            ],
             "roleRef": {"apiGroup": GROUP, "kind": "Role", "name": name},
         }),
     ]
@@ -115,32 +158,71 @@ fn csr_role(subresource: &str) -> Value {
 /// Builds the role for manually approving CSRs for `signer`.
 fn approver_role(signer: &str) -> Value {
     let name = format!("kubernetes.io/{signer}");
-    let rule = Rule { resource_names: vec![name], ..Rule::new(&["approve"], &[CERTIFICATES], &["signers"]) };
+    let rule = Rule {
+        resource_names: vec![name],
+        ..Rule::new(&["approve"], &[CERTIFICATES], &["signers"])
+    };
     role(&format!("system:certificates.k8s.io:{signer}-approver"), vec![rule])
 }
 
-const DISCOVERY: &[&str] =
-    &["/api", "/api/*", "/apis", "/apis/*", "/healthz", "/livez", "/openapi", "/openapi/*", "/readyz", "/version", "/version/"];
-const MONITORING: &[&str] = &["/healthz", "/healthz/*", "/livez", "/livez/*", "/metrics", "/metrics/slis", "/readyz", "/readyz/*"];
+const DISCOVERY: &[&str] = &[
+    "/api",
+    "/api/*",
+    "/apis",
+    "/apis/*",
+    "/healthz",
+    "/livez",
+    "/openapi",
+    "/openapi/*",
+    "/readyz",
+    "/version",
+    "/version/",
+];
+const MONITORING: &[&str] = &[
+    "/healthz",
+    "/healthz/*",
+    "/livez",
+    "/livez/*",
+    "/metrics",
+    "/metrics/slis",
+    "/readyz",
+    "/readyz/*",
+];
 
 /// The permissions of a node agent. The role has no binding: the node authorizer grants each node
 /// its own subset.
 fn node_rules() -> Vec<Rule> {
     vec![
         Rule::new(&["create"], &["authentication.k8s.io"], &["tokenreviews"]),
-        Rule::new(&["create"], &["authorization.k8s.io"], &["localsubjectaccessreviews", "subjectaccessreviews"]),
+        Rule::new(
+            &["create"],
+            &["authorization.k8s.io"],
+            &["localsubjectaccessreviews", "subjectaccessreviews"],
+        ),
         Rule::new(READ, &[""], &["services"]),
         Rule::new(READ, &["discovery.k8s.io"], &["endpointslices"]),
         Rule::new(&["create", "get", "list", "watch", "update", "patch"], &[""], &["nodes"]),
-        Rule::new(&["create", "get", "list", "watch"], &[CERTIFICATES], &["certificatesigningrequests"]),
+        Rule::new(
+            &["create", "get", "list", "watch"],
+            &[CERTIFICATES],
+            &["certificatesigningrequests"],
+        ),
         Rule::new(&["patch", "update"], &[""], &["nodes/status"]),
         Rule::new(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"]),
         Rule::new(READ, &[""], &["pods"]),
         Rule::new(&["delete"], &[""], &["pods"]),
         Rule::new(&["patch", "update"], &[""], &["pods/status"]),
         Rule::new(&["create"], &[""], &["pods/eviction", "serviceaccounts/token"]),
-        Rule::new(&["get"], &[""], &["configmaps", "persistentvolumeclaims", "persistentvolumes", "secrets"]),
-        Rule::new(&["create", "delete", "get", "patch", "update"], &["coordination.k8s.io"], &["leases"]),
+        Rule::new(
+            &["get"],
+            &[""],
+            &["configmaps", "persistentvolumeclaims", "persistentvolumes", "secrets"],
+        ),
+        Rule::new(
+            &["create", "delete", "get", "patch", "update"],
+            &["coordination.k8s.io"],
+            &["leases"],
+        ),
     ]
 }
 
@@ -161,7 +243,15 @@ fn edit_rules() -> Vec<Rule> {
         Rule::new(
             WRITE,
             &[""],
-            &["configmaps", "events", "persistentvolumeclaims", "secrets", "serviceaccounts", "services", "services/proxy"],
+            &[
+                "configmaps",
+                "events",
+                "persistentvolumeclaims",
+                "secrets",
+                "serviceaccounts",
+                "services",
+                "services/proxy",
+            ],
         ),
         Rule::new(WRITE, &["batch"], &["cronjobs", "jobs"]),
         Rule::new(WRITE, &["policy"], &["poddisruptionbudgets"]),
@@ -217,18 +307,29 @@ fn view_rules() -> Vec<Rule> {
 }
 
 pub(super) fn metadata(name: &str) -> Value {
-    json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTO_UPDATE: "true"}})
+    json!({
+        "name": name,
+        "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
+        "annotations": {AUTO_UPDATE: "true"},
+    })
 }
 
 fn role(name: &str, rules: Vec<Rule>) -> Value {
-    json!({"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole", "metadata": metadata(name), "rules": rules})
+    json!({
+        "apiVersion": format!("{GROUP}/v1"),
+        "kind": "ClusterRole",
+        "metadata": metadata(name),
+        "rules": rules,
+    })
 }
 
 /// Builds a role that aggregates all roles labelled for `aggregate` and is itself aggregated into
 /// `parent`.
 fn aggregated_role(name: &str, aggregate: &str, parent: Option<&str>) -> Value {
     let mut role = role(name, Vec::new());
-    role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {(format!("{AGGREGATE}{aggregate}")): "true"}}]});
+    role["aggregationRule"] = json!({
+        "clusterRoleSelectors": [{"matchLabels": {(format!("{AGGREGATE}{aggregate}")): "true"}}],
+    });
     if let Some(parent) = parent {
         role["metadata"]["labels"][format!("{AGGREGATE}{parent}")] = json!("true");
     }
@@ -246,9 +347,15 @@ fn binding(name: &str, groups: &[&str]) -> Value {
 }
 
 fn bind(name: &str, role: &str, groups: &[&str]) -> Value {
-    let subjects: Vec<Value> = groups.iter().map(|group| json!({"apiGroup": GROUP, "kind": "Group", "name": group})).collect();
+    let subjects: Vec<Value> = groups
+        .iter()
+        .map(|group| json!({"apiGroup": GROUP, "kind": "Group", "name": group}))
+        .collect();
     json!({
-        "apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRoleBinding", "metadata": metadata(name), "subjects": subjects,
+        "apiVersion": format!("{GROUP}/v1"),
+        "kind": "ClusterRoleBinding",
+        "metadata": metadata(name),
+        "subjects": subjects,
         "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": role},
     })
 }

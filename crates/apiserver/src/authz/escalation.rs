@@ -11,7 +11,7 @@ use super::{
     coverage::{self, Missing},
     default_roles,
     rbac::GROUP,
-    rules_for, role_rules,
+    role_rules, rules_for,
 };
 use crate::{
     error::ApiResult,
@@ -20,7 +20,13 @@ use crate::{
 };
 
 /// Fails with 403 if the write grants permissions that `caller` lacks. `old` is `None` on create.
-pub(crate) async fn check(authorizer: &Authorizer, caller: &Identity, kind: &Kind, old: Option<&Value>, new: &Value) -> ApiResult<()> {
+pub(crate) async fn check(
+    authorizer: &Authorizer,
+    caller: &Identity,
+    kind: &Kind,
+    old: Option<&Value>,
+    new: &Value,
+) -> ApiResult<()> {
     let Some(check) = KindStrategy::for_kind(kind).escalation_check else { return Ok(()) };
     if is_superuser(caller) {
         return Ok(());
@@ -31,9 +37,18 @@ pub(crate) async fn check(authorizer: &Authorizer, caller: &Identity, kind: &Kin
         EscalationCheck::Role | EscalationCheck::ClusterRole => {
             // Labels determine which roles aggregate a ClusterRole, and therefore which users get
             // its rules.
-            let labels_changed = check == EscalationCheck::ClusterRole && old.is_some_and(|old| meta::labels(old) != meta::labels(new));
+            let labels_changed = check == EscalationCheck::ClusterRole
+                && old.is_some_and(|old| meta::labels(old) != meta::labels(new));
             if !(labels_changed || changed("rules") || changed("aggregationRule"))
-                || is_allowed(authorizer, caller, "escalate", kind.plural, namespace, meta::name(new)).await?
+                || is_allowed(
+                    authorizer,
+                    caller,
+                    "escalate",
+                    kind.plural,
+                    namespace,
+                    meta::name(new),
+                )
+                .await?
             {
                 return Ok(());
             }
@@ -41,21 +56,31 @@ pub(crate) async fn check(authorizer: &Authorizer, caller: &Identity, kind: &Kin
             if labels_changed {
                 // The next startup restores a default role's rules, under whatever labels it has by
                 // then.
-                let defaults = default_roles::cluster_roles().into_iter().filter(|role| meta::name(role) == meta::name(new));
+                let defaults = default_roles::cluster_roles()
+                    .into_iter()
+                    .filter(|role| meta::name(role) == meta::name(new));
                 requested.extend(defaults.flat_map(|role| Rule::from_role(&role)));
             }
             // An aggregation rule can pull in any permission, so it requires full access. The rules
             // submitted with an aggregated role prove nothing, because they are overwritten.
-            if [Some(new), old].into_iter().flatten().any(|role| role["aggregationRule"].is_object()) {
+            if [Some(new), old]
+                .into_iter()
+                .flatten()
+                .any(|role| role["aggregationRule"].is_object())
+            {
                 requested.extend([Rule::all_resources(), Rule::all_paths()]);
             }
-            require_permissions(authorizer, caller, kind, namespace, meta::name(new), &requested).await
+            require_permissions(authorizer, caller, kind, namespace, meta::name(new), &requested)
+                .await
         }
         EscalationCheck::Binding => {
             if !(changed("subjects") || changed("roleRef")) {
                 return Ok(());
             }
-            let (role_kind, name) = (new["roleRef"]["kind"].as_str().unwrap_or(""), new["roleRef"]["name"].as_str().unwrap_or(""));
+            let (role_kind, name) = (
+                new["roleRef"]["kind"].as_str().unwrap_or(""),
+                new["roleRef"]["name"].as_str().unwrap_or(""),
+            );
             let plural = if role_kind == "ClusterRole" { "clusterroles" } else { "roles" };
             if is_allowed(authorizer, caller, "bind", plural, namespace, name).await? {
                 return Ok(());
@@ -64,12 +89,20 @@ pub(crate) async fn check(authorizer: &Authorizer, caller: &Identity, kind: &Kin
                 let message = format!("{plural}.{GROUP} {name:?} not found");
                 return Err(Status::failure(404, "NotFound", message).into());
             };
-            require_permissions(authorizer, caller, kind, namespace, meta::name(new), &requested).await
+            require_permissions(authorizer, caller, kind, namespace, meta::name(new), &requested)
+                .await
         }
     }
 }
 
-async fn is_allowed(authorizer: &Authorizer, caller: &Identity, verb: &str, plural: &str, namespace: &str, name: &str) -> ApiResult<bool> {
+async fn is_allowed(
+    authorizer: &Authorizer,
+    caller: &Identity,
+    verb: &str,
+    plural: &str,
+    namespace: &str,
+    name: &str,
+) -> ApiResult<bool> {
     let attributes = ResourceAttributes {
         verb: verb.to_owned(),
         group: GROUP.to_owned(),
@@ -81,15 +114,28 @@ async fn is_allowed(authorizer: &Authorizer, caller: &Identity, verb: &str, plur
     Ok(check_access(authorizer, caller, &Attributes::Resource(attributes)).await?.is_some())
 }
 
-async fn require_permissions(authorizer: &Authorizer, caller: &Identity, kind: &Kind, namespace: &str, name: &str, requested: &[Rule]) -> ApiResult<()> {
+async fn require_permissions(
+    authorizer: &Authorizer,
+    caller: &Identity,
+    kind: &Kind,
+    namespace: &str,
+    name: &str,
+    requested: &[Rule],
+) -> ApiResult<()> {
     let held = rules_for(authorizer, caller, namespace).await?;
     let missing = match coverage::find_missing(&held, requested) {
         Missing::Rules(rules) if rules.is_empty() => return Ok(()),
-        Missing::Rules(rules) => rules.iter().map(coverage::describe).collect::<Vec<_>>().join("\n"),
-        Missing::TooMany => format!("more than {} single permissions, too many to compare", coverage::MAX_SINGLE_PERMISSIONS),
+        Missing::Rules(rules) => {
+            rules.iter().map(coverage::describe).collect::<Vec<_>>().join("\n")
+        }
+        Missing::TooMany => format!(
+            "more than {} single permissions, too many to compare",
+            coverage::MAX_SINGLE_PERMISSIONS
+        ),
     };
     let message = format!(
-        "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{missing}",
+        "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n\
+         {missing}",
         caller.user,
         coverage::quote_list(&caller.groups)
     );

@@ -37,9 +37,18 @@ pub(crate) async fn authorize(
     }
     let attributes = match target {
         Target::Resource(resource) => {
-            let attributes = ResourceAttributes::new(verb.name(), resource, request.query.non_empty("fieldSelector"));
-            if verb == Verb::Get && STREAMING_SUBRESOURCES.contains(&attributes.subresource.as_str()) {
-                let create = ResourceAttributes { verb: Verb::Create.name().to_owned(), ..attributes.clone() };
+            let attributes = ResourceAttributes::new(
+                verb.name(),
+                resource,
+                request.query.non_empty("fieldSelector"),
+            );
+            if verb == Verb::Get
+                && STREAMING_SUBRESOURCES.contains(&attributes.subresource.as_str())
+            {
+                let create = ResourceAttributes {
+                    verb: Verb::Create.name().to_owned(),
+                    ..attributes.clone()
+                };
                 require_allowed(authorizer, request, &Attributes::Resource(create)).await?;
             }
             Attributes::Resource(attributes)
@@ -54,13 +63,23 @@ pub(crate) async fn authorize(
         _ => {
             let canonical = path::canonicalize(path);
             // A caller with permission for an unserved resource gets 404 rather than 403.
-            let unserved = if matches!(target, Target::Unknown) { ResourceAttributes::from_unserved_path(verb, &canonical) } else { None };
-            let attributes = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: canonical };
-            if let Some(reason) = authz::check_access(authorizer, &request.caller, &attributes).await? {
+            let unserved = if matches!(target, Target::Unknown) {
+                ResourceAttributes::from_unserved_path(verb, &canonical)
+            } else {
+                None
+            };
+            let attributes =
+                Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: canonical };
+            if let Some(reason) =
+                authz::check_access(authorizer, &request.caller, &attributes).await?
+            {
                 return Ok(reason);
             }
             let Some(unserved) = unserved else {
-                let original = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: path.to_owned() };
+                let original = Attributes::Path {
+                    verb: method.as_str().to_ascii_lowercase(),
+                    path: path.to_owned(),
+                };
                 return Err(original.forbidden_status(&request.caller).into());
             };
             Attributes::Resource(unserved)
@@ -92,7 +111,11 @@ pub(crate) async fn authorize_create(
     require_allowed(authorizer, request, &Attributes::Resource(attributes)).await.map(|_| ())
 }
 
-async fn require_allowed(authorizer: &Authorizer, request: &RequestInfo, attributes: &Attributes) -> ApiResult<String> {
+async fn require_allowed(
+    authorizer: &Authorizer,
+    request: &RequestInfo,
+    attributes: &Attributes,
+) -> ApiResult<String> {
     match authz::check_access(authorizer, &request.caller, attributes).await? {
         Some(reason) => Ok(reason),
         None => Err(attributes.forbidden_status(&request.caller).into()),

@@ -30,7 +30,10 @@ struct FollowerState<V> {
 
 impl<V: View + Default> Follower<V> {
     pub(crate) fn new(prefix: &str) -> Self {
-        Follower { prefix: prefix.to_owned(), state: Mutex::new(FollowerState { watch: None, view: V::default() }) }
+        Follower {
+            prefix: prefix.to_owned(),
+            state: Mutex::new(FollowerState { watch: None, view: V::default() }),
+        }
     }
 
     /// Returns the up-to-date view.
@@ -97,7 +100,7 @@ mod tests {
         time::Duration,
     };
 
-    use piecework_store::{Committed, EmbeddedStore, Usage, Page, Revision, Store, Transaction};
+    use piecework_store::{Committed, EmbeddedStore, Page, Revision, Store, Transaction, Usage};
     use tokio::sync::Barrier;
 
     use super::*;
@@ -123,7 +126,13 @@ mod tests {
         async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), StoreError> {
             self.store.get(key).await
         }
-        async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, revision: Option<Revision>) -> Result<Page, StoreError> {
+        async fn list(
+            &self,
+            prefix: &str,
+            start: Option<&str>,
+            limit: usize,
+            revision: Option<Revision>,
+        ) -> Result<Page, StoreError> {
             self.store.list(prefix, start, limit, revision).await
         }
         async fn commit(&self, transaction: Transaction) -> Result<Committed, StoreError> {
@@ -146,7 +155,8 @@ mod tests {
     #[tokio::test]
     async fn readers_wait_for_revision_concurrently() {
         let server = crate::tests::server().await;
-        let store = Arc::new(BarrierStore { store: server.store.clone(), barrier: OnceLock::new() });
+        let store =
+            Arc::new(BarrierStore { store: server.store.clone(), barrier: OnceLock::new() });
         let options = Options {
             store: store.clone(),
             advertise: String::new(),
@@ -159,7 +169,10 @@ mod tests {
         let read_view = || async { rules.view(&api.storage).await.is_ok() };
         // Paused time advances only when all tasks are blocked.
         tokio::time::pause();
-        let results = tokio::time::timeout(Duration::from_secs(1), async { tokio::join!(read_view(), read_view()) }).await;
+        let results = tokio::time::timeout(Duration::from_secs(1), async {
+            tokio::join!(read_view(), read_view())
+        })
+        .await;
         assert_eq!(results.ok(), Some((true, true)));
     }
 }

@@ -28,7 +28,11 @@ const EXTRA: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// Returns the impersonated identity, or `None` if the request has no impersonation headers.
-pub(crate) async fn apply(authorizer: &Authorizer, caller: &Identity, headers: &HeaderMap) -> ApiResult<Option<Identity>> {
+pub(crate) async fn apply(
+    authorizer: &Authorizer,
+    caller: &Identity,
+    headers: &HeaderMap,
+) -> ApiResult<Option<Identity>> {
     let Some(target) = parse_headers(headers)? else { return Ok(None) };
     for attributes in required_permissions(&target) {
         if authz::check_access(authorizer, caller, &attributes).await?.is_none() {
@@ -46,17 +50,31 @@ fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<Identity>> {
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers.iter() {
         if let Some(key) = name.as_str().strip_prefix(EXTRA) {
-            let key = percent_decode_str(key).decode_utf8().map_err(|_| invalid_header("an extra key"))?.to_lowercase();
+            let key = percent_decode_str(key)
+                .decode_utf8()
+                .map_err(|_| invalid_header("an extra key"))?
+                .to_lowercase();
             extra.entry(key).or_default().push(decode_header(value, "an extra value")?);
         }
     }
-    let groups = headers.get_all(GROUP).iter().map(|value| decode_header(value, "a group")).collect::<ApiResult<Vec<_>>>()?;
-    let uid = headers.get(UID).map(|value| decode_header(value, "the uid")).transpose()?.unwrap_or_default();
+    let groups = headers
+        .get_all(GROUP)
+        .iter()
+        .map(|value| decode_header(value, "a group"))
+        .collect::<ApiResult<Vec<_>>>()?;
+    let uid = headers
+        .get(UID)
+        .map(|value| decode_header(value, "the uid"))
+        .transpose()?
+        .unwrap_or_default();
     let Some(user) = headers.get(USER) else {
         if groups.is_empty() && extra.is_empty() && uid.is_empty() {
             return Ok(None);
         }
-        return Err(Status::bad_request("requested groups, uid or extra without impersonating a user").into());
+        return Err(Status::bad_request(
+            "requested groups, uid or extra without impersonating a user",
+        )
+        .into());
     };
     let user = decode_header(user, "the user name")?;
     if user.is_empty() {
@@ -67,7 +85,9 @@ fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<Identity>> {
 
 fn decode_header(value: &HeaderValue, description: &str) -> ApiResult<String> {
     // As in certificates, names may contain non-ASCII characters.
-    std::str::from_utf8(value.as_bytes()).map(str::to_owned).map_err(|_| invalid_header(description))
+    std::str::from_utf8(value.as_bytes())
+        .map(str::to_owned)
+        .map_err(|_| invalid_header(description))
 }
 
 fn invalid_header(description: &str) -> ApiError {
@@ -76,17 +96,18 @@ fn invalid_header(description: &str) -> ApiError {
 
 /// Returns the permissions needed to impersonate `target`.
 fn required_permissions(target: &Identity) -> Vec<Attributes> {
-    let attributes = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| {
-        Attributes::Resource(ResourceAttributes {
-            verb: "impersonate".to_owned(),
-            group: group.to_owned(),
-            resource: resource.to_owned(),
-            subresource: subresource.to_owned(),
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            ..ResourceAttributes::default()
-        })
-    };
+    let attributes =
+        |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| {
+            Attributes::Resource(ResourceAttributes {
+                verb: "impersonate".to_owned(),
+                group: group.to_owned(),
+                resource: resource.to_owned(),
+                subresource: subresource.to_owned(),
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+                ..ResourceAttributes::default()
+            })
+        };
     let mut required = vec![match tokens::parse_user_name(&target.user) {
         Some((namespace, name)) => attributes("", "serviceaccounts", "", namespace, name),
         None => attributes("", "users", "", "", &target.user),
@@ -96,7 +117,9 @@ fn required_permissions(target: &Identity) -> Vec<Attributes> {
         required.push(attributes(AUTHENTICATION, "uids", "", "", &target.uid));
     }
     for (key, values) in &target.extra {
-        required.extend(values.iter().map(|value| attributes(AUTHENTICATION, "userextras", key, "", value)));
+        required.extend(
+            values.iter().map(|value| attributes(AUTHENTICATION, "userextras", key, "", value)),
+        );
     }
     required
 }
@@ -111,7 +134,9 @@ fn add_implicit_groups(mut target: Identity) -> Identity {
         target.groups.push(UNAUTHENTICATED.to_owned());
         return target;
     }
-    if let (Some((namespace, _)), true) = (tokens::parse_user_name(&target.user), target.groups.is_empty()) {
+    if let (Some((namespace, _)), true) =
+        (tokens::parse_user_name(&target.user), target.groups.is_empty())
+    {
         target.groups = tokens::groups(namespace);
     }
     target.into_authenticated()
@@ -128,11 +153,16 @@ mod tests {
         let cases: &[Case<'_>] = &[
             (&[], Ok("")),
             (&[(USER, "bob")], Ok("bob system:authenticated; users bob")),
-            (&[(USER, "bob"), (GROUP, "a"), (GROUP, "b")], Ok("bob a,b,system:authenticated; users bob, groups a, groups b")),
+            (
+                &[(USER, "bob"), (GROUP, "a"), (GROUP, "b")],
+                Ok("bob a,b,system:authenticated; users bob, groups a, groups b"),
+            ),
             (&[(USER, "Jörg Groß")], Ok("Jörg Groß system:authenticated; users Jörg Groß")),
             (
                 &[(USER, "system:serviceaccount:n:a")],
-                Ok("system:serviceaccount:n:a system:serviceaccounts,system:serviceaccounts:n,system:authenticated; serviceaccounts a"),
+                Ok("system:serviceaccount:n:a \
+                     system:serviceaccounts,system:serviceaccounts:n,system:authenticated; \
+                     serviceaccounts a"),
             ),
             (
                 &[(USER, "bob"), (GROUP, "system:unauthenticated")],
@@ -142,7 +172,10 @@ mod tests {
                 &[(USER, "system:anonymous"), (GROUP, "a")],
                 Ok("system:anonymous a,system:unauthenticated; users system:anonymous, groups a"),
             ),
-            (&[(USER, "system:anonymous")], Ok("system:anonymous system:unauthenticated; users system:anonymous")),
+            (
+                &[(USER, "system:anonymous")],
+                Ok("system:anonymous system:unauthenticated; users system:anonymous"),
+            ),
             (
                 &[(USER, "bob"), (UID, "u"), ("impersonate-extra-a%2fb", "v")],
                 Ok("bob system:authenticated; users bob, uids u, userextras/a/b v"),
@@ -163,12 +196,19 @@ mod tests {
                     let attributes: Vec<String> = required_permissions(&target)
                         .iter()
                         .map(|attributes| match attributes {
-                            Attributes::Resource(attributes) => format!("{} {}", attributes.full_resource(), attributes.name),
+                            Attributes::Resource(attributes) => {
+                                format!("{} {}", attributes.full_resource(), attributes.name)
+                            }
                             Attributes::Path { path, .. } => path.clone(),
                         })
                         .collect();
                     let identity = add_implicit_groups(target);
-                    Ok(format!("{} {}; {}", identity.user, identity.groups.join(","), attributes.join(", ")))
+                    Ok(format!(
+                        "{} {}; {}",
+                        identity.user,
+                        identity.groups.join(","),
+                        attributes.join(", ")
+                    ))
                 }
                 Err(ApiError::Status(status)) => Err(status.code),
                 Err(ApiError::PageNotFound) => Err(404),

@@ -18,7 +18,10 @@ mod rule;
 
 use std::sync::Arc;
 
+pub(crate) use attributes::{Attributes, ResourceAttributes};
+pub(crate) use escalation::check as check_escalation;
 use piecework_api::kinds;
+pub(crate) use rule::Rule;
 
 use self::{follower::Follower, node_index::NodeIndex, rbac::Rbac};
 use crate::{
@@ -26,10 +29,6 @@ use crate::{
     identity::{Identity, is_superuser, node_name},
     storage::{Storage, keys},
 };
-
-pub(crate) use attributes::{Attributes, ResourceAttributes};
-pub(crate) use escalation::check as check_escalation;
-pub(crate) use rule::Rule;
 
 /// The RBAC rules and node index, refreshed from the store on each decision.
 pub(crate) struct Authorizer {
@@ -40,7 +39,9 @@ pub(crate) struct Authorizer {
 
 impl Authorizer {
     pub(crate) fn new(storage: Arc<Storage>) -> Self {
-        let pods = kinds::by_kind("v1", "Pod").map(|kind| keys::collection(kind, None)).unwrap_or_default();
+        let pods = kinds::by_kind("v1", "Pod")
+            .map(|kind| keys::collection(kind, None))
+            .unwrap_or_default();
         Authorizer { storage, rbac: Follower::new(rbac::PREFIX), nodes: Follower::new(&pods) }
     }
 
@@ -53,7 +54,11 @@ impl Authorizer {
 }
 
 /// Returns the reason the action is allowed, or `None` if it is denied.
-pub(crate) async fn check_access(authorizer: &Authorizer, identity: &Identity, attributes: &Attributes) -> ApiResult<Option<String>> {
+pub(crate) async fn check_access(
+    authorizer: &Authorizer,
+    identity: &Identity,
+    attributes: &Attributes,
+) -> ApiResult<Option<String>> {
     if is_superuser(identity) {
         return Ok(Some(String::new()));
     }
@@ -67,7 +72,11 @@ pub(crate) async fn check_access(authorizer: &Authorizer, identity: &Identity, a
 
 /// Returns all rules that apply to `identity` in `namespace`. An empty namespace selects only
 /// cluster-wide rules.
-pub(crate) async fn rules_for(authorizer: &Authorizer, identity: &Identity, namespace: &str) -> ApiResult<Vec<Rule>> {
+pub(crate) async fn rules_for(
+    authorizer: &Authorizer,
+    identity: &Identity,
+    namespace: &str,
+) -> ApiResult<Vec<Rule>> {
     if is_superuser(identity) {
         return Ok(vec![Rule::all_resources(), Rule::all_paths()]);
     }
@@ -75,6 +84,11 @@ pub(crate) async fn rules_for(authorizer: &Authorizer, identity: &Identity, name
 }
 
 /// Returns the rules of the role that a binding refers to, or `None` if it does not exist.
-async fn role_rules(authorizer: &Authorizer, kind: &str, namespace: &str, name: &str) -> ApiResult<Option<Vec<Rule>>> {
+async fn role_rules(
+    authorizer: &Authorizer,
+    kind: &str,
+    namespace: &str,
+    name: &str,
+) -> ApiResult<Option<Vec<Rule>>> {
     Ok(authorizer.rbac.view(&authorizer.storage).await?.role(kind, namespace, name))
 }

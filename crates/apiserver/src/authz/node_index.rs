@@ -48,7 +48,8 @@ impl View for NodeIndex {
         let Some((rest, name)) = key.rsplit_once('/') else { return };
         let namespace = rest.rsplit('/').next().unwrap_or_default();
         let kind = kinds::by_kind("v1", "Pod");
-        let decoded = entry.zip(kind).and_then(|(entry, kind)| storage.decoded.get(kind, entry).ok());
+        let decoded =
+            entry.zip(kind).and_then(|(entry, kind)| storage.decoded.get(kind, entry).ok());
         self.put(namespace, name, decoded.as_ref().map(|decoded| &decoded.object));
     }
 }
@@ -73,7 +74,10 @@ impl NodeIndex {
         }
         if let Some(new) = new {
             for (kind, name) in &new.uses {
-                *self.counts.entry((new.node.clone(), *kind, namespace.to_owned(), name.clone())).or_default() += 1;
+                *self
+                    .counts
+                    .entry((new.node.clone(), *kind, namespace.to_owned(), name.clone()))
+                    .or_default() += 1;
             }
             self.pods.insert(id, new);
         }
@@ -81,11 +85,19 @@ impl NodeIndex {
 
     /// Returns whether the Pod is bound to `node`.
     pub(super) fn has_pod(&self, node: &str, namespace: &str, name: &str) -> bool {
-        self.pods.get(&(namespace.to_owned(), name.to_owned())).is_some_and(|pod| &*pod.node == node)
+        self.pods
+            .get(&(namespace.to_owned(), name.to_owned()))
+            .is_some_and(|pod| &*pod.node == node)
     }
 
     /// Returns whether a non-terminated Pod on `node` references the object.
-    pub(super) fn uses(&self, node: &str, kind: ReferenceKind, namespace: &str, name: &str) -> bool {
+    pub(super) fn uses(
+        &self,
+        node: &str,
+        kind: ReferenceKind,
+        namespace: &str,
+        name: &str,
+    ) -> bool {
         self.counts.contains_key(&(node.into(), kind, namespace.to_owned(), name.to_owned()))
     }
 }
@@ -119,15 +131,22 @@ fn references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
         add(ReferenceKind::Secret, &volume["secret"]["secretName"]);
         add(ReferenceKind::Claim, &volume["persistentVolumeClaim"]["claimName"]);
         if !volume["ephemeral"].is_null() {
-            let (pod, volume) = (piecework_api::meta::name(pod), volume["name"].as_str().unwrap_or_default());
-            add(ReferenceKind::Claim, &piecework_api::volume_binding::ephemeral_claim_name(pod, volume).into());
+            let (pod, volume) =
+                (piecework_api::meta::name(pod), volume["name"].as_str().unwrap_or_default());
+            add(
+                ReferenceKind::Claim,
+                &piecework_api::volume_binding::ephemeral_claim_name(pod, volume).into(),
+            );
         }
         for source in list(&volume["projected"], "sources") {
             add(ReferenceKind::ConfigMap, &source["configMap"]["name"]);
             add(ReferenceKind::Secret, &source["secret"]["name"]);
         }
     }
-    for container in ["initContainers", "containers", "ephemeralContainers"].iter().flat_map(|field| list(spec, field)) {
+    for container in ["initContainers", "containers", "ephemeralContainers"]
+        .iter()
+        .flat_map(|field| list(spec, field))
+    {
         for source in list(container, "envFrom") {
             add(ReferenceKind::ConfigMap, &source["configMapRef"]["name"]);
             add(ReferenceKind::Secret, &source["secretRef"]["name"]);
@@ -150,12 +169,29 @@ mod tests {
     fn tracks_references_through_pod_lifecycle() {
         let mut index = NodeIndex::default();
         let pod = |node: &str, phase: &str| {
-            json!({"spec": {"nodeName": node, "serviceAccountName": "robot", "imagePullSecrets": [{"name": "pull"}],
-                "volumes": [{"configMap": {"name": "m"}}, {"secret": {"secretName": "s"}}, {"persistentVolumeClaim": {"claimName": "c"}},
-                    {"projected": {"sources": [{"configMap": {"name": "pm"}}, {"secret": {"name": "ps"}}]}}],
-                "initContainers": [{"envFrom": [{"secretRef": {"name": "es"}}]}],
-                "containers": [{"env": [{"valueFrom": {"configMapKeyRef": {"name": "em"}}}]}]},
-                "status": {"phase": phase}})
+            json!({
+                "spec": {
+                    "nodeName": node,
+                    "serviceAccountName": "robot",
+                    "imagePullSecrets": [{"name": "pull"}],
+                    "volumes": [
+                        {"configMap": {"name": "m"}},
+                        {"secret": {"secretName": "s"}},
+                        {"persistentVolumeClaim": {"claimName": "c"}},
+                        {
+                            "projected": {
+                                "sources": [
+                                    {"configMap": {"name": "pm"}},
+                                    {"secret": {"name": "ps"}}
+                                ],
+                            },
+                        }
+                    ],
+                    "initContainers": [{"envFrom": [{"secretRef": {"name": "es"}}]}],
+                    "containers": [{"env": [{"valueFrom": {"configMapKeyRef": {"name": "em"}}}]}],
+                },
+                "status": {"phase": phase},
+            })
         };
         index.put("n", "a", Some(&pod("one", "Pending")));
         index.put("n", "b", Some(&pod("one", "Running")));
@@ -174,9 +210,16 @@ mod tests {
             assert!(index.uses("one", kind, "n", name), "{kind:?} {name}");
             assert!(!index.uses("two", kind, "n", name) && !index.uses("one", kind, "other", name));
         }
-        assert!(index.has_pod("one", "n", "a") && !index.has_pod("one", "n", "c") && !index.has_pod("two", "n", "a"));
+        assert!(
+            index.has_pod("one", "n", "a")
+                && !index.has_pod("one", "n", "c")
+                && !index.has_pod("two", "n", "a")
+        );
         index.put("n", "a", Some(&pod("one", "Succeeded")));
-        assert!(index.has_pod("one", "n", "a") && index.uses("one", ReferenceKind::Secret, "n", "s"), "the other Pod still uses it");
+        assert!(
+            index.has_pod("one", "n", "a") && index.uses("one", ReferenceKind::Secret, "n", "s"),
+            "the other Pod still uses it"
+        );
         index.put("n", "b", None);
         assert!(!index.uses("one", ReferenceKind::Secret, "n", "s") && index.counts.is_empty());
     }

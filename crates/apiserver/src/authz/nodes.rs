@@ -23,28 +23,52 @@ use crate::{
 /// The namespace of node Leases.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-pub(super) async fn is_allowed(authorizer: &Authorizer, node: &str, attributes: &Attributes) -> ApiResult<bool> {
+pub(super) async fn is_allowed(
+    authorizer: &Authorizer,
+    node: &str,
+    attributes: &Attributes,
+) -> ApiResult<bool> {
     let Attributes::Resource(attributes) = attributes else { return Ok(false) };
     Ok(match decide(node, attributes) {
         Decision::Allow => true,
         Decision::NoOpinion => false,
         Decision::IfOwnPod => is_own_or_missing_pod(authorizer, node, attributes).await?,
-        Decision::IfUsed(kind) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, kind, &attributes.namespace, &attributes.name),
+        Decision::IfUsed(kind) => authorizer.nodes.view(&authorizer.storage).await?.uses(
+            node,
+            kind,
+            &attributes.namespace,
+            &attributes.name,
+        ),
         Decision::IfClaimed => match find_bound_claim(authorizer, &attributes.name).await? {
             None => false,
-            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, ReferenceKind::Claim, &namespace, &name),
+            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.uses(
+                node,
+                ReferenceKind::Claim,
+                &namespace,
+                &name,
+            ),
         },
     })
 }
 
 /// Returns whether the Pod is bound to `node` or does not exist. A node is allowed to learn that a
 /// Pod is gone.
-async fn is_own_or_missing_pod(authorizer: &Authorizer, node: &str, attributes: &ResourceAttributes) -> ApiResult<bool> {
-    if authorizer.nodes.view(&authorizer.storage).await?.has_pod(node, &attributes.namespace, &attributes.name) {
+async fn is_own_or_missing_pod(
+    authorizer: &Authorizer,
+    node: &str,
+    attributes: &ResourceAttributes,
+) -> ApiResult<bool> {
+    if authorizer.nodes.view(&authorizer.storage).await?.has_pod(
+        node,
+        &attributes.namespace,
+        &attributes.name,
+    ) {
         return Ok(true);
     }
     let Some(pods) = kinds::by_kind("v1", "Pod") else { return Ok(false) };
-    Ok(lookup::find(&authorizer.storage, pods, Some(&attributes.namespace), &attributes.name).await?.is_none())
+    Ok(lookup::find(&authorizer.storage, pods, Some(&attributes.namespace), &attributes.name)
+        .await?
+        .is_none())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +85,8 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> Decision {
     let allow_if = |condition: bool| if condition { Decision::Allow } else { Decision::NoOpinion };
     let (verb, is_own) = (attributes.verb.as_str(), attributes.name == node);
     let is_read = matches!(verb, "get" | "list" | "watch");
-    match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str()) {
+    match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str())
+    {
         // The body is validated later, by `check_write`.
         ("", "nodes", "") => match verb {
             "create" => Decision::Allow,
@@ -81,44 +106,73 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> Decision {
         ("coordination.k8s.io", "leases", "") => match verb {
             // The name of a new Lease is in the body, which `check_write` validates.
             "create" => allow_if(attributes.namespace == LEASE_NAMESPACE),
-            "get" | "update" | "patch" | "delete" => allow_if(attributes.namespace == LEASE_NAMESPACE && is_own),
+            "get" | "update" | "patch" | "delete" => {
+                allow_if(attributes.namespace == LEASE_NAMESPACE && is_own)
+            }
             _ => Decision::NoOpinion,
         },
-        ("" | "events.k8s.io", "events", "") => allow_if(matches!(verb, "create" | "update" | "patch")),
+        ("" | "events.k8s.io", "events", "") => {
+            allow_if(matches!(verb, "create" | "update" | "patch"))
+        }
         ("", "configmaps", "") if verb == "get" => Decision::IfUsed(ReferenceKind::ConfigMap),
         ("", "secrets", "") if verb == "get" => Decision::IfUsed(ReferenceKind::Secret),
-        ("", "persistentvolumeclaims", "") if verb == "get" => Decision::IfUsed(ReferenceKind::Claim),
+        ("", "persistentvolumeclaims", "") if verb == "get" => {
+            Decision::IfUsed(ReferenceKind::Claim)
+        }
         ("", "persistentvolumes", "") if verb == "get" => Decision::IfClaimed,
-        ("", "serviceaccounts", "token") if verb == "create" => Decision::IfUsed(ReferenceKind::ServiceAccount),
+        ("", "serviceaccounts", "token") if verb == "create" => {
+            Decision::IfUsed(ReferenceKind::ServiceAccount)
+        }
         // Nodes request their own certificates. Approval is decided separately.
-        ("certificates.k8s.io", "certificatesigningrequests", "") => allow_if(is_read || verb == "create"),
+        ("certificates.k8s.io", "certificatesigningrequests", "") => {
+            allow_if(is_read || verb == "create")
+        }
         // Agents also perform the role of kube-proxy.
         ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(is_read),
         ("authentication.k8s.io", "tokenreviews", "") => allow_if(verb == "create"),
-        ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => allow_if(verb == "create"),
+        ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
+            allow_if(verb == "create")
+        }
         _ => Decision::NoOpinion,
     }
 }
 
 /// Returns whether the field selector requires `label` to equal the node's name.
 fn selects_node(attributes: &ResourceAttributes, label: &str, node: &str) -> bool {
-    let Some(kind) = kinds::by_resource(&attributes.group, "v1", &attributes.resource) else { return false };
-    FieldSelector::parse(kind, &attributes.field_selector)
-        .is_ok_and(|selector| selector.terms.iter().any(|(field, equals, value)| field == label && *equals && value == node))
+    let Some(kind) = kinds::by_resource(&attributes.group, "v1", &attributes.resource) else {
+        return false;
+    };
+    FieldSelector::parse(kind, &attributes.field_selector).is_ok_and(|selector| {
+        selector
+            .terms
+            .iter()
+            .any(|(field, equals, value)| field == label && *equals && value == node)
+    })
 }
 
-async fn find_bound_claim(authorizer: &Authorizer, volume: &str) -> ApiResult<Option<(String, String)>> {
+async fn find_bound_claim(
+    authorizer: &Authorizer,
+    volume: &str,
+) -> ApiResult<Option<(String, String)>> {
     let Some(kind) = kinds::by_kind("v1", "PersistentVolume") else { return Ok(None) };
-    let Some(volume) = lookup::find(&authorizer.storage, kind, None, volume).await? else { return Ok(None) };
+    let Some(volume) = lookup::find(&authorizer.storage, kind, None, volume).await? else {
+        return Ok(None);
+    };
     let claim = &volume.object["spec"]["claimRef"];
-    Ok(claim["namespace"].as_str().zip(claim["name"].as_str()).map(|(namespace, name)| (namespace.to_owned(), name.to_owned())))
+    Ok(claim["namespace"]
+        .as_str()
+        .zip(claim["name"].as_str())
+        .map(|(namespace, name)| (namespace.to_owned(), name.to_owned())))
 }
 
 /// Rejects a node's change to a Pod bound to another node. Authorization goes by name, and the Pod
 /// may have been replaced before the body arrived.
 pub(crate) fn check_pod_ownership(caller: &Identity, kind: &Kind, stored: &Value) -> ApiResult<()> {
     match node_name(caller) {
-        Some(node) if KindStrategy::for_kind(kind).node_restriction == Some(NodeRestriction::Pod) && stored["spec"]["nodeName"] != node => {
+        Some(node)
+            if KindStrategy::for_kind(kind).node_restriction == Some(NodeRestriction::Pod)
+                && stored["spec"]["nodeName"] != node =>
+        {
             Err(Status::forbidden(
                 kind,
                 meta::name(stored),
@@ -132,7 +186,12 @@ pub(crate) fn check_pod_ownership(caller: &Identity, kind: &Kind, stored: &Value
 
 /// Rejects a node's write that targets another node or changes protected fields such as labels and
 /// taints. `old` is `None` on create.
-pub(crate) fn check_write(caller: &Identity, kind: &Kind, old: Option<&Value>, new: &Value) -> ApiResult<()> {
+pub(crate) fn check_write(
+    caller: &Identity,
+    kind: &Kind,
+    old: Option<&Value>,
+    new: &Value,
+) -> ApiResult<()> {
     let Some(node) = node_name(caller) else { return Ok(()) };
     let deny = |reason: String| Err(Status::forbidden(kind, meta::name(new), &reason).into());
     match KindStrategy::for_kind(kind).node_restriction {
@@ -143,8 +202,9 @@ pub(crate) fn check_write(caller: &Identity, kind: &Kind, old: Option<&Value>, n
             let empty = Default::default();
             let before = old.and_then(meta::labels).unwrap_or(&empty);
             let after = meta::labels(new).unwrap_or(&empty);
-            let changed =
-                before.keys().chain(after.keys()).find(|label| !node_labels::may_set(label) && before.get(label) != after.get(label));
+            let changed = before.keys().chain(after.keys()).find(|label| {
+                !node_labels::may_set(label) && before.get(label) != after.get(label)
+            });
             if let Some(label) = changed {
                 return deny(format!("is not allowed to modify labels: {label}"));
             }
@@ -153,7 +213,9 @@ pub(crate) fn check_write(caller: &Identity, kind: &Kind, old: Option<&Value>, n
             }
             // A dangling owner would make the garbage collector delete the Node, which could then
             // re-register with different taints.
-            if old.map_or(&Value::Null, |old| &old["metadata"]["ownerReferences"]) != &new["metadata"]["ownerReferences"] {
+            if old.map_or(&Value::Null, |old| &old["metadata"]["ownerReferences"])
+                != &new["metadata"]["ownerReferences"]
+            {
                 return deny(format!("node {node:?} is not allowed to modify ownerReferences"));
             }
             Ok(())
@@ -164,10 +226,14 @@ pub(crate) fn check_write(caller: &Identity, kind: &Kind, old: Option<&Value>, n
         }
         // Reviving the Pod would restore the node's access to its Secrets. An agent that missed the
         // termination adopts the phase once its watch delivers it.
-        Some(NodeRestriction::Pod) if old.is_some_and(is_terminal_json) && !is_terminal_json(new) => {
+        Some(NodeRestriction::Pod)
+            if old.is_some_and(is_terminal_json) && !is_terminal_json(new) =>
+        {
             deny(format!("node {node:?} cannot move a pod out of a terminal phase"))
         }
-        Some(NodeRestriction::Lease) if meta::namespace(new) == LEASE_NAMESPACE && meta::name(new) != node => {
+        Some(NodeRestriction::Lease)
+            if meta::namespace(new) == LEASE_NAMESPACE && meta::name(new) != node =>
+        {
             deny("can only access node lease with the same name as the requesting node".to_owned())
         }
         _ => Ok(()),
@@ -182,7 +248,12 @@ fn same_labels(old: &Value, new: &Value) -> bool {
 
 /// Requires that a token requested by a node is bound to a Pod, so that it is invalidated with the
 /// Pod.
-pub(crate) fn check_token_request(caller: &Identity, accounts: &Kind, account: &str, reference: &Value) -> ApiResult<()> {
+pub(crate) fn check_token_request(
+    caller: &Identity,
+    accounts: &Kind,
+    account: &str,
+    reference: &Value,
+) -> ApiResult<()> {
     let absent = |field: &str| reference[field].as_str().is_none_or(str::is_empty);
     let reason = if node_name(caller).is_none() {
         return Ok(());
@@ -199,7 +270,13 @@ pub(crate) fn check_token_request(caller: &Identity, accounts: &Kind, account: &
 /// Requires that the bound Pod runs on the requesting node and projects a token for the requested
 /// audience (by default the API server). Otherwise a compromised node could impersonate its Pods'
 /// accounts to any service that trusts these tokens.
-pub(crate) fn check_token_binding(caller: &Identity, accounts: &Kind, account: &str, pod: &Value, audiences: &Value) -> ApiResult<()> {
+pub(crate) fn check_token_binding(
+    caller: &Identity,
+    accounts: &Kind,
+    account: &str,
+    pod: &Value,
+    audiences: &Value,
+) -> ApiResult<()> {
     let Some(node) = node_name(caller) else { return Ok(()) };
     let deny = |reason: &str| Err(Status::forbidden(accounts, account, reason).into());
     if pod["spec"]["nodeName"] != node {
@@ -211,11 +288,18 @@ pub(crate) fn check_token_binding(caller: &Identity, accounts: &Kind, account: &
         Some(_) => return deny("node may only request 0 or 1 audiences"),
     };
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
-    let mounted = volumes.filter_map(|volume| volume["projected"]["sources"].as_array()).flatten().any(|source| {
-        let token = &source["serviceAccountToken"];
-        token.is_object() && token["audience"].as_str().unwrap_or_default() == audience
-    });
-    if mounted { Ok(()) } else { deny(&format!("audience {audience:?} not found in pod spec volume")) }
+    let mounted = volumes
+        .filter_map(|volume| volume["projected"]["sources"].as_array())
+        .flatten()
+        .any(|source| {
+            let token = &source["serviceAccountToken"];
+            token.is_object() && token["audience"].as_str().unwrap_or_default() == audience
+        });
+    if mounted {
+        Ok(())
+    } else {
+        deny(&format!("audience {audience:?} not found in pod spec volume"))
+    }
 }
 
 #[cfg(test)]
@@ -227,7 +311,7 @@ mod tests {
 
     #[test]
     fn authorizes_node_requests() {
-        use Decision::{IfClaimed, IfOwnPod, IfUsed, NoOpinion, Allow};
+        use Decision::{Allow, IfClaimed, IfOwnPod, IfUsed, NoOpinion};
         // (verb, group, resource[/subresource], namespace, name, field selector, decision)
         let cases = [
             ("create", "", "nodes", "", "", "", Allow),
@@ -237,7 +321,15 @@ mod tests {
             ("delete", "", "nodes", "", "me", "", NoOpinion),
             ("list", "", "nodes", "", "", "", Allow),
             ("create", "certificates.k8s.io", "certificatesigningrequests", "", "", "", Allow),
-            ("update", "certificates.k8s.io", "certificatesigningrequests/approval", "", "r", "", NoOpinion),
+            (
+                "update",
+                "certificates.k8s.io",
+                "certificatesigningrequests/approval",
+                "",
+                "r",
+                "",
+                NoOpinion,
+            ),
             ("watch", "", "nodes", "", "", "metadata.name=me", Allow),
             ("patch", "", "nodes/status", "", "me", "", Allow),
             ("patch", "", "nodes/status", "", "other", "", NoOpinion),
@@ -263,7 +355,15 @@ mod tests {
             ("list", "", "secrets", "n", "", "", NoOpinion),
             ("get", "", "configmaps", "n", "c", "", IfUsed(ReferenceKind::ConfigMap)),
             ("get", "", "persistentvolumes", "", "v", "", IfClaimed),
-            ("create", "", "serviceaccounts/token", "n", "a", "", IfUsed(ReferenceKind::ServiceAccount)),
+            (
+                "create",
+                "",
+                "serviceaccounts/token",
+                "n",
+                "a",
+                "",
+                IfUsed(ReferenceKind::ServiceAccount),
+            ),
             ("watch", "", "services", "", "", "", Allow),
             ("watch", "discovery.k8s.io", "endpointslices", "", "", "", Allow),
             ("update", "discovery.k8s.io", "endpointslices", "n", "s", "", NoOpinion),
@@ -281,7 +381,11 @@ mod tests {
                 name: name.into(),
                 field_selector: fields.into(),
             };
-            assert_eq!(decide("me", &attributes), expected, "{verb} {resource}/{subresource} {namespace}/{name} {fields}");
+            assert_eq!(
+                decide("me", &attributes),
+                expected,
+                "{verb} {resource}/{subresource} {namespace}/{name} {fields}"
+            );
         }
     }
 
@@ -289,11 +393,24 @@ mod tests {
     fn restricts_tokens_to_projected_audiences() {
         let Some(accounts) = kinds::by_kind("v1", "ServiceAccount") else { panic!("kinds") };
         let pod = |audiences: &[Value]| {
-            let source = |audience: &Value| json!({"serviceAccountToken": {"path": "t", "audience": audience}});
+            let source = |audience: &Value| {
+                json!({
+                    "serviceAccountToken": {"path": "t", "audience": audience},
+                })
+            };
             let sources: Vec<Value> = audiences.iter().map(source).collect();
-            json!({"spec": {"nodeName": "me", "volumes": [{"secret": {"secretName": "s"}}, {"projected": {"sources": sources}}]}})
+            json!({
+                "spec": {
+                    "nodeName": "me",
+                    "volumes": [
+                        {"secret": {"secretName": "s"}},
+                        {"projected": {"sources": sources}}
+                    ],
+                },
+            })
         };
-        let (agent, ann) = (Identity::new("system:node:me", &[NODES_GROUP]), Identity::new("ann", &[]));
+        let (agent, ann) =
+            (Identity::new("system:node:me", &[NODES_GROUP]), Identity::new("ann", &[]));
         let both = pod(&[Value::Null, json!("vault")]);
         let cases = [
             (&both, Value::Null, true),
@@ -305,8 +422,15 @@ mod tests {
             (&pod(&[]), Value::Null, false),
         ];
         for (pod, audiences, expected) in cases {
-            assert_eq!(check_token_binding(&agent, accounts, "a", pod, &audiences).is_ok(), expected, "{pod} {audiences}");
-            assert!(check_token_binding(&ann, accounts, "a", pod, &audiences).is_ok(), "only nodes are restricted");
+            assert_eq!(
+                check_token_binding(&agent, accounts, "a", pod, &audiences).is_ok(),
+                expected,
+                "{pod} {audiences}"
+            );
+            assert!(
+                check_token_binding(&ann, accounts, "a", pod, &audiences).is_ok(),
+                "only nodes are restricted"
+            );
         }
     }
 
@@ -314,14 +438,32 @@ mod tests {
     fn restricts_node_writes() {
         let agent = Identity::new("system:node:me", &[NODES_GROUP]);
         let non_node = Identity::new("system:node:me", &[]);
-        assert_eq!((node_name(&agent), node_name(&non_node), node_name(&Identity::new("system:node:", &[NODES_GROUP]))), (Some("me"), None, None));
-        let Some((nodes, leases)) = kinds::by_kind("v1", "Node").zip(kinds::by_kind("coordination.k8s.io/v1", "Lease")) else {
+        assert_eq!(
+            (
+                node_name(&agent),
+                node_name(&non_node),
+                node_name(&Identity::new("system:node:", &[NODES_GROUP]))
+            ),
+            (Some("me"), None, None)
+        );
+        let Some((nodes, leases)) =
+            kinds::by_kind("v1", "Node").zip(kinds::by_kind("coordination.k8s.io/v1", "Lease"))
+        else {
             panic!("kinds")
         };
         let Some(pods) = kinds::by_kind("v1", "Pod") else { panic!("kinds") };
-        let pod = |labels: Value, phase: &str| json!({"metadata": {"name": "p", "labels": labels}, "status": {"phase": phase}});
-        let node =
-            |name: &str, labels: Value, taints: Value| json!({"metadata": {"name": name, "labels": labels}, "spec": {"taints": taints}});
+        let pod = |labels: Value, phase: &str| {
+            json!({
+                "metadata": {"name": "p", "labels": labels},
+                "status": {"phase": phase},
+            })
+        };
+        let node = |name: &str, labels: Value, taints: Value| {
+            json!({
+                "metadata": {"name": name, "labels": labels},
+                "spec": {"taints": taints},
+            })
+        };
         let plain = || node("me", json!({"a": "b"}), Value::Null);
         let cases = [
             (nodes, None, plain(), true),
@@ -329,32 +471,90 @@ mod tests {
             (nodes, None, node("me", json!({}), json!([{"key": "k"}])), true),
             (nodes, Some(plain()), node("me", json!({"a": "c"}), Value::Null), true),
             (nodes, Some(plain()), node("me", json!({}), json!([{"key": "k"}])), false),
-            (nodes, None, node("me", json!({"node-restriction.kubernetes.io/x": "y"}), Value::Null), false),
-            (nodes, None, node("me", json!({"sub.node-restriction.kubernetes.io/x": "y"}), Value::Null), false),
-            (nodes, Some(plain()), node("me", json!({"a": "b", "node-role.kubernetes.io/master": ""}), Value::Null), false),
-            (nodes, Some(plain()), node("me", json!({"a": "b", "x.k8s.io/zone": "1"}), Value::Null), false),
+            (
+                nodes,
+                None,
+                node("me", json!({"node-restriction.kubernetes.io/x": "y"}), Value::Null),
+                false,
+            ),
+            (
+                nodes,
+                None,
+                node("me", json!({"sub.node-restriction.kubernetes.io/x": "y"}), Value::Null),
+                false,
+            ),
             (
                 nodes,
                 Some(plain()),
-                node("me", json!({"a": "b", "kubernetes.io/os": "linux", "node.kubernetes.io/x": "y"}), Value::Null),
+                node("me", json!({"a": "b", "node-role.kubernetes.io/master": ""}), Value::Null),
+                false,
+            ),
+            (
+                nodes,
+                Some(plain()),
+                node("me", json!({"a": "b", "x.k8s.io/zone": "1"}), Value::Null),
+                false,
+            ),
+            (
+                nodes,
+                Some(plain()),
+                node(
+                    "me",
+                    json!({"a": "b", "kubernetes.io/os": "linux", "node.kubernetes.io/x": "y"}),
+                    Value::Null,
+                ),
                 true,
             ),
-            (nodes, Some(plain()), node("me", json!({"a": "b", "notkubernetes.io/x": "y"}), Value::Null), true),
-            (nodes, Some(plain()), json!({"metadata": {"name": "me", "labels": {"a": "b"}, "ownerReferences": [{"uid": "1"}]}}), false),
-            (pods, Some(pod(json!({"a": "b"}), "Pending")), pod(json!({"a": "b"}), "Running"), true),
+            (
+                nodes,
+                Some(plain()),
+                node("me", json!({"a": "b", "notkubernetes.io/x": "y"}), Value::Null),
+                true,
+            ),
+            (
+                nodes,
+                Some(plain()),
+                json!({
+                    "metadata": {
+                        "name": "me",
+                        "labels": {"a": "b"},
+                        "ownerReferences": [{"uid": "1"}],
+                    },
+                }),
+                false,
+            ),
+            (
+                pods,
+                Some(pod(json!({"a": "b"}), "Pending")),
+                pod(json!({"a": "b"}), "Running"),
+                true,
+            ),
             (pods, Some(pod(Value::Null, "Pending")), pod(json!({}), "Running"), true),
-            (pods, Some(pod(json!({"a": "b"}), "Pending")), pod(json!({"a": "c"}), "Pending"), false),
+            (
+                pods,
+                Some(pod(json!({"a": "b"}), "Pending")),
+                pod(json!({"a": "c"}), "Pending"),
+                false,
+            ),
             (pods, Some(pod(json!({"a": "b"}), "Pending")), pod(Value::Null, "Pending"), false),
             (pods, Some(pod(Value::Null, "Pending")), pod(json!({"a": "b"}), "Pending"), false),
             (pods, Some(pod(Value::Null, "Succeeded")), pod(Value::Null, "Running"), false),
             (pods, Some(pod(Value::Null, "Failed")), pod(Value::Null, ""), false),
             (pods, Some(pod(Value::Null, "Failed")), pod(Value::Null, "Failed"), true),
             (leases, None, json!({"metadata": {"name": "me", "namespace": LEASE_NAMESPACE}}), true),
-            (leases, None, json!({"metadata": {"name": "other", "namespace": LEASE_NAMESPACE}}), false),
+            (
+                leases,
+                None,
+                json!({"metadata": {"name": "other", "namespace": LEASE_NAMESPACE}}),
+                false,
+            ),
         ];
         for (kind, old, new, expected) in cases {
             assert_eq!(check_write(&agent, kind, old.as_ref(), &new).is_ok(), expected, "{new}");
-            assert!(check_write(&non_node, kind, old.as_ref(), &new).is_ok(), "only nodes are restricted");
+            assert!(
+                check_write(&non_node, kind, old.as_ref(), &new).is_ok(),
+                "only nodes are restricted"
+            );
         }
     }
 }

@@ -59,9 +59,15 @@ impl Rbac {
         let parts: Vec<&str> = key.strip_prefix(PREFIX).unwrap_or_default().split('/').collect();
         match parts.as_slice() {
             ["clusterroles", name] => self.put_role((String::new(), (*name).to_owned()), object),
-            ["roles", namespace, name] => self.put_role(((*namespace).to_owned(), (*name).to_owned()), object),
-            ["clusterrolebindings", name] => self.put_binding((String::new(), (*name).to_owned()), object),
-            ["rolebindings", namespace, name] => self.put_binding(((*namespace).to_owned(), (*name).to_owned()), object),
+            ["roles", namespace, name] => {
+                self.put_role(((*namespace).to_owned(), (*name).to_owned()), object)
+            }
+            ["clusterrolebindings", name] => {
+                self.put_binding((String::new(), (*name).to_owned()), object)
+            }
+            ["rolebindings", namespace, name] => {
+                self.put_binding(((*namespace).to_owned(), (*name).to_owned()), object)
+            }
             _ => {}
         }
     }
@@ -121,17 +127,28 @@ impl Rbac {
 
     /// Describes the first binding that gives `identity` a rule matching `predicate`. Cluster-wide
     /// bindings are searched first.
-    fn find(&self, identity: &Identity, namespace: &str, mut predicate: impl FnMut(&Rule) -> bool) -> Option<String> {
+    fn find(
+        &self,
+        identity: &Identity,
+        namespace: &str,
+        mut predicate: impl FnMut(&Rule) -> bool,
+    ) -> Option<String> {
         let scopes: &[&str] = if namespace.is_empty() { &[""] } else { &["", namespace] };
         let groups = identity.groups.iter().map(|group| Subject::Group(group.clone()));
-        let subjects: Vec<Subject> = std::iter::once(Subject::User(identity.user.clone())).chain(groups).collect();
+        let subjects: Vec<Subject> =
+            std::iter::once(Subject::User(identity.user.clone())).chain(groups).collect();
         for scope in scopes {
             for subject in &subjects {
                 let first = ((*scope).to_owned(), String::new());
-                let ids = self.by_subject.get(subject).into_iter().flat_map(|ids| ids.range(first.clone()..));
+                let ids = self
+                    .by_subject
+                    .get(subject)
+                    .into_iter()
+                    .flat_map(|ids| ids.range(first.clone()..));
                 for id in ids.take_while(|id| id.0 == *scope) {
                     let Some(binding) = self.bindings.get(id) else { continue };
-                    let role_scope = if binding.role_kind == "ClusterRole" { "" } else { id.0.as_str() };
+                    let role_scope =
+                        if binding.role_kind == "ClusterRole" { "" } else { id.0.as_str() };
                     let rules = self.roles.get(&(role_scope.to_owned(), binding.role_name.clone()));
                     if rules.into_iter().flatten().any(&mut predicate) {
                         return Some(format_reason(id, binding, subject));
@@ -144,7 +161,11 @@ impl Rbac {
 }
 
 fn format_reason(id: &Id, binding: &Binding, subject: &Subject) -> String {
-    let (kind, name) = if id.0.is_empty() { ("ClusterRoleBinding", id.1.clone()) } else { ("RoleBinding", format!("{}/{}", id.1, id.0)) };
+    let (kind, name) = if id.0.is_empty() {
+        ("ClusterRoleBinding", id.1.clone())
+    } else {
+        ("RoleBinding", format!("{}/{}", id.1, id.0))
+    };
     let subject = match subject {
         Subject::Group(group) => format!("Group {group:?}"),
         Subject::User(user) => match tokens::parse_user_name(user) {
@@ -152,7 +173,10 @@ fn format_reason(id: &Id, binding: &Binding, subject: &Subject) -> String {
             None => format!("User {user:?}"),
         },
     };
-    format!("RBAC: allowed by {kind} {name:?} of {} {:?} to {subject}", binding.role_kind, binding.role_name)
+    format!(
+        "RBAC: allowed by {kind} {name:?} of {} {:?} to {subject}",
+        binding.role_kind, binding.role_name
+    )
 }
 
 /// Parses a binding. Returns `None` if its `roleRef` can never resolve.
@@ -160,7 +184,8 @@ fn parse_binding(object: &Value, namespace: &str) -> Option<Binding> {
     let string_field = |value: &Value, field: &str| value[field].as_str().unwrap_or("").to_owned();
     let reference = &object["roleRef"];
     let role_kind = string_field(reference, "kind");
-    let is_valid_kind = role_kind == "ClusterRole" || (role_kind == "Role" && !namespace.is_empty());
+    let is_valid_kind =
+        role_kind == "ClusterRole" || (role_kind == "Role" && !namespace.is_empty());
     if !is_valid_kind || !matches!(reference["apiGroup"].as_str(), None | Some("" | GROUP)) {
         return None;
     }
@@ -171,11 +196,16 @@ fn parse_binding(object: &Value, namespace: &str) -> Option<Binding> {
         "ServiceAccount" => {
             let subject_namespace = string_field(subject, "namespace");
             let scope = if subject_namespace.is_empty() { namespace } else { &subject_namespace };
-            (!scope.is_empty()).then(|| Subject::User(tokens::user_name(scope, &string_field(subject, "name"))))
+            (!scope.is_empty())
+                .then(|| Subject::User(tokens::user_name(scope, &string_field(subject, "name"))))
         }
         _ => None,
     });
-    Some(Binding { role_kind, role_name: string_field(reference, "name"), subjects: subjects.collect() })
+    Some(Binding {
+        role_kind,
+        role_name: string_field(reference, "name"),
+        subjects: subjects.collect(),
+    })
 }
 
 #[cfg(test)]
@@ -187,19 +217,55 @@ mod tests {
 
     fn sample_rbac() -> Rbac {
         let mut rbac = Rbac::default();
-        let role = |verbs: &[&str]| json!({"rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": verbs}]});
-        let binding = |kind: &str, name: &str, subjects: Value| json!({"roleRef": {"kind": kind, "name": name, "apiGroup": GROUP}, "subjects": subjects});
+        let role = |verbs: &[&str]| {
+            json!({
+                "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": verbs}],
+            })
+        };
+        let binding = |kind: &str, name: &str, subjects: Value| {
+            json!({
+                "roleRef": {"kind": kind, "name": name, "apiGroup": GROUP},
+                "subjects": subjects,
+            })
+        };
         let objects = [
             ("clusterroles/reader", role(&["get"])),
             ("roles/a/writer", role(&["create"])),
-            ("clusterrolebindings/everyone", binding("ClusterRole", "reader", json!([{"kind": "Group", "name": "system:authenticated"}]))),
+            (
+                "clusterrolebindings/everyone",
+                binding(
+                    "ClusterRole",
+                    "reader",
+                    json!([{"kind": "Group", "name": "system:authenticated"}]),
+                ),
+            ),
             (
                 "rolebindings/a/bob",
-                binding("Role", "writer", json!([{"kind": "User", "name": "bob"}, {"kind": "ServiceAccount", "name": "robot"}])),
+                binding(
+                    "Role",
+                    "writer",
+                    json!([
+                        {"kind": "User", "name": "bob"},
+                        {"kind": "ServiceAccount", "name": "robot"}
+                    ]),
+                ),
             ),
-            ("rolebindings/b/bob", binding("Role", "writer", json!([{"kind": "User", "name": "bob"}]))),
-            ("rolebindings/b/carol", binding("ClusterRole", "reader", json!([{"kind": "User", "name": "system:anonymous"}]))),
-            ("clusterrolebindings/odd", binding("Role", "writer", json!([{"kind": "User", "name": "bob"}]))),
+            (
+                "rolebindings/b/bob",
+                binding("Role", "writer", json!([{"kind": "User", "name": "bob"}])),
+            ),
+            (
+                "rolebindings/b/carol",
+                binding(
+                    "ClusterRole",
+                    "reader",
+                    json!([{"kind": "User", "name": "system:anonymous"}]),
+                ),
+            ),
+            (
+                "clusterrolebindings/odd",
+                binding("Role", "writer", json!([{"kind": "User", "name": "bob"}])),
+            ),
         ];
         for (key, object) in objects {
             rbac.put(&format!("{PREFIX}{key}"), Some(&object));
@@ -208,9 +274,17 @@ mod tests {
     }
 
     fn is_allowed(rbac: &Rbac, user: &str, verb: &str, namespace: &str) -> bool {
-        let identity = if user == "system:anonymous" { Identity::anonymous() } else { Identity::new(user, &[]).into_authenticated() };
-        let attributes =
-            ResourceAttributes { verb: verb.into(), resource: "pods".into(), namespace: namespace.into(), ..ResourceAttributes::default() };
+        let identity = if user == "system:anonymous" {
+            Identity::anonymous()
+        } else {
+            Identity::new(user, &[]).into_authenticated()
+        };
+        let attributes = ResourceAttributes {
+            verb: verb.into(),
+            resource: "pods".into(),
+            namespace: namespace.into(),
+            ..ResourceAttributes::default()
+        };
         rbac.allows(&identity, &Attributes::Resource(attributes)).is_some()
     }
 
@@ -232,31 +306,57 @@ mod tests {
             ("system:anonymous", "get", "", false),
         ];
         for (user, verb, namespace, expected) in cases {
-            assert_eq!(is_allowed(&rbac, user, verb, namespace), expected, "{user} {verb} {namespace}");
+            assert_eq!(
+                is_allowed(&rbac, user, verb, namespace),
+                expected,
+                "{user} {verb} {namespace}"
+            );
         }
     }
 
     #[test]
     fn changes_take_effect_immediately() {
         let mut rbac = sample_rbac();
-        let binding = json!({"roleRef": {"kind": "Role", "name": "writer"}, "subjects": [{"kind": "User", "name": "dave"}]});
+        let binding = json!({
+            "roleRef": {"kind": "Role", "name": "writer"},
+            "subjects": [{"kind": "User", "name": "dave"}],
+        });
         rbac.put(&format!("{PREFIX}rolebindings/a/bob"), Some(&binding));
-        assert!(!is_allowed(&rbac, "bob", "create", "a") && is_allowed(&rbac, "dave", "create", "a"));
+        assert!(
+            !is_allowed(&rbac, "bob", "create", "a") && is_allowed(&rbac, "dave", "create", "a")
+        );
         rbac.put(&format!("{PREFIX}roles/a/writer"), None);
         assert!(!is_allowed(&rbac, "dave", "create", "a"));
-        rbac.put(&format!("{PREFIX}roles/a/writer"), Some(&json!({"rules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]})));
+        rbac.put(
+            &format!("{PREFIX}roles/a/writer"),
+            Some(&json!({"rules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]})),
+        );
         assert!(is_allowed(&rbac, "dave", "delete", "a"));
         rbac.put(&format!("{PREFIX}rolebindings/a/bob"), None);
         assert!(!is_allowed(&rbac, "dave", "create", "a"));
-        assert_eq!(rbac.rules_for(&Identity::new("dave", &[]).into_authenticated(), "a").len(), 1, "only the rule for all authenticated users remains");
+        assert_eq!(
+            rbac.rules_for(&Identity::new("dave", &[]).into_authenticated(), "a").len(),
+            1,
+            "only the rule for all authenticated users remains"
+        );
     }
 
     #[test]
     fn reasons_name_the_binding() {
-        let attributes =
-            ResourceAttributes { verb: "create".into(), resource: "pods".into(), namespace: "a".into(), ..ResourceAttributes::default() };
+        let attributes = ResourceAttributes {
+            verb: "create".into(),
+            resource: "pods".into(),
+            namespace: "a".into(),
+            ..ResourceAttributes::default()
+        };
         let robot = Identity::new("system:serviceaccount:a:robot", &[]);
         let reason = sample_rbac().allows(&robot, &Attributes::Resource(attributes));
-        assert_eq!(reason.as_deref(), Some("RBAC: allowed by RoleBinding \"bob/a\" of Role \"writer\" to ServiceAccount \"robot/a\""));
+        assert_eq!(
+            reason.as_deref(),
+            Some(
+                "RBAC: allowed by RoleBinding \"bob/a\" of Role \"writer\" to ServiceAccount \
+                 \"robot/a\""
+            )
+        );
     }
 }

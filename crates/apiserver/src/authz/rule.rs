@@ -33,7 +33,12 @@ impl ToValue for Rule {
 
 impl Rule {
     pub(crate) fn new(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Self {
-        Rule { verbs: to_strings(verbs), api_groups: to_strings(groups), resources: to_strings(resources), ..Rule::default() }
+        Rule {
+            verbs: to_strings(verbs),
+            api_groups: to_strings(groups),
+            resources: to_strings(resources),
+            ..Rule::default()
+        }
     }
 
     pub(crate) fn for_paths(verbs: &[&str], urls: &[&str]) -> Self {
@@ -52,20 +57,30 @@ impl Rule {
 
     /// Returns the rules of a Role or ClusterRole.
     pub(crate) fn from_role(role: &Value) -> Vec<Rule> {
-        role["rules"].as_array().into_iter().flatten().filter_map(|rule| piecework_json::from_value(&rule.clone()).ok()).collect()
+        role["rules"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|rule| piecework_json::from_value(&rule.clone()).ok())
+            .collect()
     }
 
     pub(crate) fn allows(&self, attributes: &Attributes) -> bool {
         match attributes {
             Attributes::Resource(attributes) => self.allows_resource(attributes),
-            Attributes::Path { verb, path } => matches_any(&self.verbs, verb) && self.non_resource_urls.iter().any(|url| covers_path(url, path)),
+            Attributes::Path { verb, path } => {
+                matches_any(&self.verbs, verb)
+                    && self.non_resource_urls.iter().any(|url| covers_path(url, path))
+            }
         }
     }
 
     fn allows_resource(&self, attributes: &ResourceAttributes) -> bool {
         matches_any(&self.verbs, &attributes.verb)
             && matches_any(&self.api_groups, &attributes.group)
-            && self.resources.iter().any(|pattern| covers_resource(pattern, &attributes.resource, &attributes.subresource))
+            && self.resources.iter().any(|pattern| {
+                covers_resource(pattern, &attributes.resource, &attributes.subresource)
+            })
             && (self.resource_names.is_empty() || self.resource_names.contains(&attributes.name))
     }
 }
@@ -82,13 +97,19 @@ pub(super) fn covers_resource(pattern: &str, resource: &str, subresource: &str) 
     }
     match pattern.split_once('/') {
         None => subresource.is_empty() && pattern == resource,
-        Some((parent, sub)) => !subresource.is_empty() && sub == subresource && (parent == WILDCARD || parent == resource),
+        Some((parent, sub)) => {
+            !subresource.is_empty()
+                && sub == subresource
+                && (parent == WILDCARD || parent == resource)
+        }
     }
 }
 
 /// Matches a path pattern such as `*`, `/version` or `/apis/*`.
 pub(super) fn covers_path(pattern: &str, path: &str) -> bool {
-    pattern == WILDCARD || pattern == path || pattern.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
+    pattern == WILDCARD
+        || pattern == path
+        || pattern.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -130,7 +151,11 @@ mod tests {
                 name: name.into(),
                 ..ResourceAttributes::default()
             };
-            assert_eq!(rule.allows(&Attributes::Resource(attributes)), allowed, "{rule:?} {verb} {group} {resource}/{subresource} {name}");
+            assert_eq!(
+                rule.allows(&Attributes::Resource(attributes)),
+                allowed,
+                "{rule:?} {verb} {group} {resource}/{subresource} {name}"
+            );
         }
     }
 
@@ -149,7 +174,9 @@ mod tests {
         for (verb, path, allowed) in cases {
             let attributes = Attributes::Path { verb: verb.into(), path: path.into() };
             assert_eq!(rule.allows(&attributes), allowed, "{verb} {path}");
-            assert!(Rule::all_paths().allows(&attributes) && !Rule::all_resources().allows(&attributes));
+            assert!(
+                Rule::all_paths().allows(&attributes) && !Rule::all_resources().allows(&attributes)
+            );
         }
     }
 }

@@ -23,10 +23,14 @@ use crate::error::ApiResult;
 pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
 
 /// The media types accepted for object bodies.
-const OBJECT_TYPES: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
+const OBJECT_TYPES: &[&str] =
+    &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
 /// Reads the whole body. `charge` is called with the size of each frame and can abort the read.
-pub(crate) async fn read(mut body: Body, mut charge: impl FnMut(usize) -> ApiResult<()>) -> ApiResult<Bytes> {
+pub(crate) async fn read(
+    mut body: Body,
+    mut charge: impl FnMut(usize) -> ApiResult<()>,
+) -> ApiResult<Bytes> {
     let mut buffer = BytesMut::new();
     loop {
         let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
@@ -34,7 +38,9 @@ pub(crate) async fn read(mut body: Body, mut charge: impl FnMut(usize) -> ApiRes
             return Err(Status::too_large(MAX_BODY_BYTES).into());
         }
         let Some(frame) = body.frame().await else { return Ok(buffer.freeze()) };
-        let frame = frame.map_err(|error| Status::bad_request(format!("failed to read the request body: {error}")))?;
+        let frame = frame.map_err(|error| {
+            Status::bad_request(format!("failed to read the request body: {error}"))
+        })?;
         let Ok(data) = frame.into_data() else { continue };
         if buffer.len() + data.len() > MAX_BODY_BYTES {
             return Err(Status::too_large(MAX_BODY_BYTES).into());
@@ -56,7 +62,11 @@ pub(crate) fn expects_continue(headers: &HeaderMap) -> bool {
 /// Fails with 413 if a client using `Expect: 100-continue` announces an oversized body, so that it
 /// does not send it.
 pub(crate) fn check_announced_size(headers: &HeaderMap, body: &Body) -> ApiResult<()> {
-    if expects_continue(headers) && body.size_hint().lower() > MAX_BODY_BYTES as u64 { Err(Status::too_large(MAX_BODY_BYTES).into()) } else { Ok(()) }
+    if expects_continue(headers) && body.size_hint().lower() > MAX_BODY_BYTES as u64 {
+        Err(Status::too_large(MAX_BODY_BYTES).into())
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the lowercase media type without parameters, or an empty string if there is none.
@@ -68,16 +78,25 @@ pub(crate) fn media_type(headers: &HeaderMap) -> String {
 /// Returns whether a small body could expand to megabytes through YAML aliases or JSON Patch `copy`
 /// operations. The body is not parsed, so false positives are possible.
 pub(crate) fn may_expand(headers: &HeaderMap, bytes: &[u8]) -> bool {
-    let contains = |text: &[u8], needle: &[u8]| text.windows(needle.len()).any(|window| window.eq_ignore_ascii_case(needle));
+    let contains = |text: &[u8], needle: &[u8]| {
+        text.windows(needle.len()).any(|window| window.eq_ignore_ascii_case(needle))
+    };
     // The first character of each anchor or alias name.
-    let names = |mark| bytes.windows(2).filter(move |pair| pair[0] == mark && !pair[1].is_ascii_whitespace()).map(|pair| pair[1]);
+    let names = |mark| {
+        bytes
+            .windows(2)
+            .filter(move |pair| pair[0] == mark && !pair[1].is_ascii_whitespace())
+            .map(|pair| pair[1])
+    };
     match headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes) {
         Some(media_type) if contains(media_type, b"yaml") => {
             let anchors: BTreeSet<u8> = names(b'&').collect();
             names(b'*').any(|alias| anchors.contains(&alias))
         }
         // The letters of "copy" may be written as Unicode escapes.
-        Some(media_type) if contains(media_type, b"json-patch") => [&b"copy"[..], br"\u006", br"\u007"].iter().any(|needle| contains(bytes, needle)),
+        Some(media_type) if contains(media_type, b"json-patch") => {
+            [&b"copy"[..], br"\u006", br"\u007"].iter().any(|needle| contains(bytes, needle))
+        }
         _ => false,
     }
 }
@@ -93,11 +112,17 @@ pub(crate) fn parse(headers: &HeaderMap, bytes: &[u8]) -> ApiResult<(Value, Vec<
 }
 
 /// Like `parse`, but reports JSON syntax errors for `kind` in upstream's wording.
-pub(crate) fn parse_object(kind: &Kind, headers: &HeaderMap, bytes: &[u8]) -> ApiResult<(Value, Vec<String>)> {
+pub(crate) fn parse_object(
+    kind: &Kind,
+    headers: &HeaderMap,
+    bytes: &[u8],
+) -> ApiResult<(Value, Vec<String>)> {
     let is_json = matches!(media_type(headers).as_str(), "" | "application/json");
-    parse(headers, bytes).map_err(|failure| match json_error::to_status(kind, bytes).filter(|_| is_json) {
-        Some(status) => status.into(),
-        None => failure,
+    parse(headers, bytes).map_err(|failure| {
+        match json_error::to_status(kind, bytes).filter(|_| is_json) {
+            Some(status) => status.into(),
+            None => failure,
+        }
     })
 }
 
@@ -118,22 +143,38 @@ pub fn parse_yaml(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     let budget = serde_saphyr::budget! { max_total_scalar_bytes: MAX_BODY_BYTES };
     // As with JSON, field validation decides whether duplicate keys are allowed. Upstream uses YAML
     // 1.1, where `0644` is octal.
-    let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough, legacy_octal_numbers: true, budget: budget };
+    let options = serde_saphyr::options! {
+        duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough,
+        legacy_octal_numbers: true,
+        budget: budget
+    };
     let document = first_document(bytes);
-    let (mut value, duplicates) =
-        serde_saphyr::with_deserializer_from_slice_with_options(document, options, |deserializer| decode::parse_with(deserializer))
-            .map_err(|error| Status::bad_request(format!("the body is not valid YAML: {}", summarize_error(&error.to_string()))))?;
+    let (mut value, duplicates) = serde_saphyr::with_deserializer_from_slice_with_options(
+        document,
+        options,
+        |deserializer| decode::parse_with(deserializer),
+    )
+    .map_err(|error| {
+        Status::bad_request(format!(
+            "the body is not valid YAML: {}",
+            summarize_error(&error.to_string())
+        ))
+    })?;
     decode::normalize_integers(&mut value);
-    let json = serde_json::to_vec(&value).map_err(|error| Status::bad_request(error.to_string()))?;
+    let json =
+        serde_json::to_vec(&value).map_err(|error| Status::bad_request(error.to_string()))?;
     Ok((decode::parse_json(&json)?.0, duplicates))
 }
 
 /// Strips an empty trailing document, since many files end with `---`.
 fn first_document(bytes: &[u8]) -> &[u8] {
     let Some(end) = bytes.windows(4).rposition(|window| window == b"\n---") else { return bytes };
-    let is_blank = |line: &[u8]| line.trim_ascii().is_empty() || line.trim_ascii().starts_with(b"#");
+    let is_blank =
+        |line: &[u8]| line.trim_ascii().is_empty() || line.trim_ascii().starts_with(b"#");
     let (document, rest) = (&bytes[..=end], &bytes[end + 4..]);
-    if rest.split(|byte| *byte == b'\n').all(is_blank) && !document.split(|byte| *byte == b'\n').all(is_blank) {
+    if rest.split(|byte| *byte == b'\n').all(is_blank)
+        && !document.split(|byte| *byte == b'\n').all(is_blank)
+    {
         document
     } else {
         bytes
@@ -161,7 +202,8 @@ mod tests {
             ("application/json-patch+json", r#"[{"op": "remove"}]"#, false),
         ];
         for (media_type, body, expected) in rows {
-            let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]);
+            let headers =
+                HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]);
             assert_eq!(may_expand(&headers, body.as_bytes()), expected, "{body}");
         }
     }

@@ -14,19 +14,25 @@ pub const MIN_COMPRESSED_BYTES: u64 = 128 * 1024;
 
 /// Returns whether the client accepts gzip. `gzip;q=0` declines it.
 pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    let values =
+        headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|text| text.split(',')).any(|clause| {
         let mut parts = clause.split(';').map(str::trim);
         let coding = parts.next().unwrap_or_default();
-        let is_declined = parts.any(|part| part.strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0)));
+        let is_declined =
+            parts.any(|part| part.strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0)));
         coding.eq_ignore_ascii_case("gzip") && !is_declined
     })
 }
 
 /// Compresses a large response. `seat` is held until compression finishes, even if the request is
 /// cancelled.
-pub(crate) async fn compress<S: Default + Send + 'static>(response: Response<Body>, seat: &mut S) -> Response<Body> {
-    let large = response.body().size_hint().exact().is_some_and(|length| length > MIN_COMPRESSED_BYTES);
+pub(crate) async fn compress<S: Default + Send + 'static>(
+    response: Response<Body>,
+    seat: &mut S,
+) -> Response<Body> {
+    let large =
+        response.body().size_hint().exact().is_some_and(|length| length > MIN_COMPRESSED_BYTES);
     if !large || response.headers().contains_key(header::CONTENT_ENCODING) {
         return response;
     }
@@ -42,7 +48,9 @@ pub(crate) async fn compress<S: Default + Send + 'static>(response: Response<Bod
     });
     let (compressed, held_seat) = compressed.await.unwrap_or_default();
     *seat = held_seat;
-    let Some(compressed) = compressed else { return Response::from_parts(parts, Body::from(plain)) };
+    let Some(compressed) = compressed else {
+        return Response::from_parts(parts, Body::from(plain));
+    };
     parts.headers.remove(header::CONTENT_LENGTH);
     parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     parts.headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
@@ -52,8 +60,9 @@ pub(crate) async fn compress<S: Default + Send + 'static>(response: Response<Bod
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use std::io::Read;
+
+    use super::*;
 
     #[test]
     fn parses_accept_encoding() {

@@ -29,7 +29,8 @@ pub(crate) fn to_status(kind: &Kind, bytes: &[u8]) -> Option<Status> {
         Some(_) => hex::encode(quoted),
     };
     Some(Status::bad_request(format!(
-        "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {description} ({start}{ellipsis})",
+        "the object provided is unrecognized (must be of type {}): couldn't get version/kind; \
+         json parse error: {description} ({start}{ellipsis})",
         kind.kind
     )))
 }
@@ -58,18 +59,26 @@ mod tests {
             ("", "unexpected end of JSON input (<empty>)"),
             ("{", "unexpected end of JSON input ({)"),
             ("abc", "invalid character 'a' looking for beginning of value (616263)"),
-            ("{\"a\":1,}", "invalid character '}' looking for beginning of object key string ({\"a\":1,})"),
+            (
+                "{\"a\":1,}",
+                "invalid character '}' looking for beginning of object key string ({\"a\":1,})",
+            ),
             ("{\n \"a\" 1}", "invalid character '1' after object key ({\n \"a\" 1})"),
-            ("{\"a\":1 \"b\"}", "invalid character '\"' after object key:value pair ({\"a\":1 \"b\"})"),
+            (
+                "{\"a\":1 \"b\"}",
+                "invalid character '\"' after object key:value pair ({\"a\":1 \"b\"})",
+            ),
             ("{\"a\":[1 2]}", "invalid character '2' after array element ({\"a\":[1 2]})"),
             ("{} {}", "invalid character '{' after top-level value ({} {})"),
             (
                 "{\"a\":x, \"bbbbbbbbbbbbbbbbbbbbbbbbbb\":1}",
-                "invalid character 'x' looking for beginning of value ({\"a\":x, \"bbbbbbbbbbbbbbbbbbbbb ...)",
+                "invalid character 'x' looking for beginning of value ({\"a\":x, \
+                 \"bbbbbbbbbbbbbbbbbbbbb ...)",
             ),
         ] {
             let message = to_status(kind, body.as_bytes()).unwrap().message;
-            let start = "the object provided is unrecognized (must be of type Job): couldn't get version/kind; json parse error: ";
+            let start = "the object provided is unrecognized (must be of type Job): couldn't get \
+                 version/kind; json parse error: ";
             assert_eq!(message.strip_prefix(start), Some(expected), "{body}");
         }
         assert!(to_status(kind, b"{}").is_none());

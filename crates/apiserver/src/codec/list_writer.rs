@@ -39,7 +39,11 @@ impl ListWriter {
     /// # Errors
     ///
     /// Returns 406 if no list format is acceptable and 400 for an invalid `includeObject`.
-    pub(crate) fn new(request: &RequestInfo, kind: &'static Kind, now: Timestamp) -> ApiResult<Self> {
+    pub(crate) fn new(
+        request: &RequestInfo,
+        kind: &'static Kind,
+        now: Timestamp,
+    ) -> ApiResult<Self> {
         let representation = negotiation::representation(&request.headers, Shape::List)?;
         let response_kind = match representation {
             Representation::Metadata { .. } => "PartialObjectMetadataList",
@@ -64,8 +68,16 @@ impl ListWriter {
             let item = match self.representation {
                 Representation::Object if is_json => return list_item.write_json(out),
                 Representation::Object => list_item.into_object()?,
-                Representation::Metadata { version } => render::metadata_only(&list_item.into_object()?, version),
-                Representation::Table { version } => render::row(self.kind, &list_item.into_object()?, version, self.include, self.now),
+                Representation::Metadata { version } => {
+                    render::metadata_only(&list_item.into_object()?, version)
+                }
+                Representation::Table { version } => render::row(
+                    self.kind,
+                    &list_item.into_object()?,
+                    version,
+                    self.include,
+                    self.now,
+                ),
             };
             if is_json {
                 serde_json::to_writer(out, &item).map_err(encode_error)
@@ -79,8 +91,13 @@ impl ListWriter {
         let (head, field) = self.head(list_meta);
         if self.encoding == Encoding::Protobuf {
             let items = self.items.finish();
-            let head = protobuf::list_head(&head, items.bytes()).ok_or_else(missing_protobuf_error)?;
-            return Ok(response::with_body(StatusCode::OK, PROTOBUF, Body::new(items.prepend(head.into()))));
+            let head =
+                protobuf::list_head(&head, items.bytes()).ok_or_else(missing_protobuf_error)?;
+            return Ok(response::with_body(
+                StatusCode::OK,
+                PROTOBUF,
+                Body::new(items.prepend(head.into())),
+            ));
         }
         let mut head = object_json::encode_line(&head).trim_ascii_end().to_vec();
         // Its closing brace comes after the items.
@@ -105,16 +122,23 @@ impl ListWriter {
             }
         }
         let (kind, api_version) = match self.representation {
-            Representation::Object => (format!("{}List", self.kind.kind), self.kind.api_version().to_owned()),
-            Representation::Metadata { version } => ("PartialObjectMetadataList".to_owned(), format!("meta.k8s.io/{version}")),
-            Representation::Table { version } => return (render::table_head(self.kind, metadata, version, true), "rows"),
+            Representation::Object => {
+                (format!("{}List", self.kind.kind), self.kind.api_version().to_owned())
+            }
+            Representation::Metadata { version } => {
+                ("PartialObjectMetadataList".to_owned(), format!("meta.k8s.io/{version}"))
+            }
+            Representation::Table { version } => {
+                return (render::table_head(self.kind, metadata, version, true), "rows");
+            }
         };
         (json!({"kind": kind, "apiVersion": api_version, "metadata": metadata}), "items")
     }
 }
 
 fn to_yaml(json: Chunks) -> ApiResult<Response<Body>> {
-    let list: Value = serde_json::from_slice(&json.collect::<Vec<_>>().concat()).map_err(encode_error)?;
+    let list: Value =
+        serde_json::from_slice(&json.collect::<Vec<_>>().concat()).map_err(encode_error)?;
     let text = serde_saphyr::to_string(&list).map_err(encode_error)?;
     Ok(response::with_type(StatusCode::OK, negotiation::YAML, text.into()))
 }

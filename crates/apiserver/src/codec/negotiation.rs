@@ -55,7 +55,8 @@ pub(crate) const YAML: &str = "application/yaml";
 const MEDIA_TYPES: &[&str] = &["application/json", YAML, PROTOBUF];
 
 /// The media types listed in a 406 message for a watch.
-const WATCH_MEDIA_TYPES: &[&str] = &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
+const WATCH_MEDIA_TYPES: &[&str] =
+    &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 
 /// The shape of a response. It determines whether the list or the single form of metadata applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,8 +78,14 @@ pub(crate) struct Clause<'a> {
 
 impl<'a> Clause<'a> {
     pub(crate) fn parameter(&self, name: &str) -> Option<&'a str> {
-        let mut parameters = self.parameters.split(';').map(str::trim).map(|part| part.split_once('=').unwrap_or((part, "")));
-        parameters.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim_matches('"'))
+        let mut parameters = self
+            .parameters
+            .split(';')
+            .map(str::trim)
+            .map(|part| part.split_once('=').unwrap_or((part, "")));
+        parameters
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim_matches('"'))
     }
 
     pub(crate) fn is_json(&self) -> bool {
@@ -111,7 +118,11 @@ pub(crate) fn clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
     if values().all(|text| text.trim().is_empty()) {
         return Vec::from_iter(parse_clause("*/*"));
     }
-    let mut clauses: Vec<Clause> = values().flat_map(|text| text.split(',')).take(MAX_ACCEPT_CLAUSES).filter_map(parse_clause).collect();
+    let mut clauses: Vec<Clause> = values()
+        .flat_map(|text| text.split(','))
+        .take(MAX_ACCEPT_CLAUSES)
+        .filter_map(parse_clause)
+        .collect();
     clauses.retain(|clause| clause.quality > 0);
     clauses.sort_by_key(|clause| std::cmp::Reverse(clause.quality));
     clauses
@@ -120,7 +131,11 @@ pub(crate) fn clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
 fn parse_clause(text: &str) -> Option<Clause<'_>> {
     let (media, parameters) = text.split_once(';').unwrap_or((text, ""));
     let media = Some(media.trim()).filter(|media| !media.is_empty())?;
-    let media = if media.bytes().any(|byte| byte.is_ascii_uppercase()) { media.to_ascii_lowercase().into() } else { media.into() };
+    let media = if media.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        media.to_ascii_lowercase().into()
+    } else {
+        media.into()
+    };
     let clause = Clause { media, parameters, quality: 0 };
     let quality: f64 = clause.parameter("q").and_then(|text| text.parse().ok()).unwrap_or(1.0);
     Some(Clause { quality: (quality.clamp(0.0, 1.0) * 1000.0) as u32, ..clause })
@@ -146,20 +161,30 @@ pub(crate) fn representation(headers: &HeaderMap, shape: Shape) -> ApiResult<Rep
         let Some(version) = clause.version() else { continue };
         match (transform, shape) {
             ("Table", _) => return Ok(Representation::Table { version }),
-            ("PartialObjectMetadata", Shape::One | Shape::Watch) => return Ok(Representation::Metadata { version }),
-            ("PartialObjectMetadataList", Shape::List) => return Ok(Representation::Metadata { version }),
+            ("PartialObjectMetadata", Shape::One | Shape::Watch) => {
+                return Ok(Representation::Metadata { version });
+            }
+            ("PartialObjectMetadataList", Shape::List) => {
+                return Ok(Representation::Metadata { version });
+            }
             _ => {}
         }
     }
     let only_streaming_fails = shape == Shape::Watch && representation(headers, Shape::One).is_ok();
-    Err(Status::not_acceptable(if only_streaming_fails { WATCH_MEDIA_TYPES } else { MEDIA_TYPES }).into())
+    Err(Status::not_acceptable(if only_streaming_fails { WATCH_MEDIA_TYPES } else { MEDIA_TYPES })
+        .into())
 }
 
 /// Fails with 406 if the client accepts only converted representations. Reviews and similar
 /// responses have no Table form.
 pub(crate) fn require_untransformed(headers: &HeaderMap) -> ApiResult<()> {
-    let is_acceptable = |clause: &Clause| clause.encoding().is_some() && clause.parameter("as").is_none();
-    if clauses(headers).iter().any(is_acceptable) { Ok(()) } else { Err(Status::not_acceptable(MEDIA_TYPES).into()) }
+    let is_acceptable =
+        |clause: &Clause| clause.encoding().is_some() && clause.parameter("as").is_none();
+    if clauses(headers).iter().any(is_acceptable) {
+        Ok(())
+    } else {
+        Err(Status::not_acceptable(MEDIA_TYPES).into())
+    }
 }
 
 /// Returns the encoding of the first clause that applies to `response`. A Status uses the encoding
@@ -173,12 +198,17 @@ pub(crate) fn encoding_for_kind(headers: &HeaderMap, kind: &str) -> Encoding {
     if is_plain_json(headers) {
         return Encoding::Json;
     }
-    let transformed = ["Table", "PartialObjectMetadata", "PartialObjectMetadataList"].contains(&kind);
+    let transformed =
+        ["Table", "PartialObjectMetadata", "PartialObjectMetadataList"].contains(&kind);
     let applies = |clause: &Clause| match clause.parameter("as") {
         None => !transformed,
         Some(transform) => clause.version().is_some() && (transform == kind || kind == "Status"),
     };
-    clauses(headers).iter().filter(|clause| applies(clause)).find_map(Clause::encoding).unwrap_or(Encoding::Json)
+    clauses(headers)
+        .iter()
+        .filter(|clause| applies(clause))
+        .find_map(Clause::encoding)
+        .unwrap_or(Encoding::Json)
 }
 
 #[cfg(test)]
@@ -216,13 +246,33 @@ mod tests {
             ("application/json;q=0", Shape::One, None),
             ("application/json, */*;q=0.8", Shape::One, Some(Object)),
             (kubectl, Shape::List, Some(Table { version: "v1" })),
-            ("application/json;as=Table;v=v1beta1;g=meta.k8s.io", Shape::Watch, Some(Table { version: "v1beta1" })),
-            ("application/json;as=Table;v=v2;g=meta.k8s.io,application/json", Shape::List, Some(Object)),
-            ("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1", Shape::One, Some(Metadata { version: "v1" })),
+            (
+                "application/json;as=Table;v=v1beta1;g=meta.k8s.io",
+                Shape::Watch,
+                Some(Table { version: "v1beta1" }),
+            ),
+            (
+                "application/json;as=Table;v=v2;g=meta.k8s.io,application/json",
+                Shape::List,
+                Some(Object),
+            ),
+            (
+                "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
+                Shape::One,
+                Some(Metadata { version: "v1" }),
+            ),
             ("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1", Shape::List, None),
-            ("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", Shape::List, Some(Metadata { version: "v1" })),
+            (
+                "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
+                Shape::List,
+                Some(Metadata { version: "v1" }),
+            ),
             ("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", Shape::One, None),
-            ("application/json;q=0.5,application/json;as=Table;v=v1;g=meta.k8s.io", Shape::One, Some(Table { version: "v1" })),
+            (
+                "application/json;q=0.5,application/json;as=Table;v=v1;g=meta.k8s.io",
+                Shape::One,
+                Some(Table { version: "v1" }),
+            ),
         ];
         for (accept, shape, expected) in cases {
             assert_eq!(negotiate(accept, shape), expected, "{accept} {shape:?}");
@@ -254,9 +304,21 @@ mod tests {
             ),
             (metadata, "Job", Json),
             (metadata, "Status", Protobuf),
-            ("application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1,application/json;as=Table;g=meta.k8s.io;v=v1", "Table", Json),
-            ("application/json;as=Table;g=meta.k8s.io;v=v1,application/vnd.kubernetes.protobuf", "Table", Json),
-            ("application/json;as=Table;g=meta.k8s.io;v=v1,application/vnd.kubernetes.protobuf", "Job", Protobuf),
+            (
+                "application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1,application/json;as=Table;g=meta.k8s.io;v=v1",
+                "Table",
+                Json,
+            ),
+            (
+                "application/json;as=Table;g=meta.k8s.io;v=v1,application/vnd.kubernetes.protobuf",
+                "Table",
+                Json,
+            ),
+            (
+                "application/json;as=Table;g=meta.k8s.io;v=v1,application/vnd.kubernetes.protobuf",
+                "Job",
+                Protobuf,
+            ),
         ];
         for (accept, kind, expected) in cases {
             let mut headers = HeaderMap::new();

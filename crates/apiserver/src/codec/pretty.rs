@@ -15,13 +15,19 @@ const INTERACTIVE_USER_AGENTS: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
 /// header, then the user agent.
 pub(crate) fn is_requested(query: &Query, headers: &HeaderMap) -> bool {
     let values = || headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let accepted = || values().any(|text| text.split([',', ';']).any(|part| part.trim() == "pretty=1"));
-    let user_agent = || headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    query.boolean("pretty").unwrap_or_else(|| accepted() || INTERACTIVE_USER_AGENTS.iter().any(|name| user_agent().starts_with(name)))
+    let accepted =
+        || values().any(|text| text.split([',', ';']).any(|part| part.trim() == "pretty=1"));
+    let user_agent = || {
+        headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default()
+    };
+    query.boolean("pretty").unwrap_or_else(|| {
+        accepted() || INTERACTIVE_USER_AGENTS.iter().any(|name| user_agent().starts_with(name))
+    })
 }
 
 pub(crate) async fn indent(response: Response<Body>) -> Response<Body> {
-    let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
+    let is_json =
+        response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
     if !is_json || response.body().size_hint().exact().is_none() {
         return response;
     }
@@ -33,7 +39,8 @@ pub(crate) async fn indent(response: Response<Body>) -> Response<Body> {
     let mut indented = Vec::with_capacity(compact.len() * 2);
     let succeeded = offload::compute(compact.len(), || {
         let mut writer = serde_json::Serializer::pretty(&mut indented);
-        serde_transcode::transcode(&mut serde_json::Deserializer::from_slice(&compact), &mut writer).is_ok()
+        serde_transcode::transcode(&mut serde_json::Deserializer::from_slice(&compact), &mut writer)
+            .is_ok()
     });
     if !succeeded {
         return Response::from_parts(parts, Body::from(compact));
@@ -63,9 +70,16 @@ mod tests {
         ];
         for (query, accept, user_agent, expected) in rows {
             let headers = [(header::ACCEPT, accept), (header::USER_AGENT, user_agent)];
-            let headers =
-                headers.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name, text.parse().unwrap())).collect();
-            assert_eq!(is_requested(&Query::parse(Some(query)), &headers), expected, "{query} {accept} {user_agent}");
+            let headers = headers
+                .into_iter()
+                .filter(|(_, text)| !text.is_empty())
+                .map(|(name, text)| (name, text.parse().unwrap()))
+                .collect();
+            assert_eq!(
+                is_requested(&Query::parse(Some(query)), &headers),
+                expected,
+                "{query} {accept} {user_agent}"
+            );
         }
     }
 
@@ -76,8 +90,13 @@ mod tests {
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
             indent(response)
         };
-        let text = |response: Response<Body>| async { response.into_body().collect().await.unwrap().to_bytes() };
-        assert_eq!(text(respond("application/json").await).await, "{\n  \"b\": [\n    1,\n    {}\n  ],\n  \"a\": \"x\"\n}");
+        let text = |response: Response<Body>| async {
+            response.into_body().collect().await.unwrap().to_bytes()
+        };
+        assert_eq!(
+            text(respond("application/json").await).await,
+            "{\n  \"b\": [\n    1,\n    {}\n  ],\n  \"a\": \"x\"\n}"
+        );
         assert_eq!(text(respond("application/yaml").await).await, "{\"b\":[1,{}],\"a\":\"x\"}\n");
     }
 }

@@ -25,18 +25,32 @@ pub(crate) enum Include {
 
 /// Parses `includeObject`, which applies only to Tables.
 pub(crate) fn parse_include(representation: Representation, query: &Query) -> ApiResult<Include> {
-    match query.non_empty("includeObject").filter(|_| matches!(representation, Representation::Table { .. })) {
+    match query
+        .non_empty("includeObject")
+        .filter(|_| matches!(representation, Representation::Table { .. }))
+    {
         None | Some("Metadata") => Ok(Include::Metadata),
         Some("Object") => Ok(Include::Object),
         Some("None") => Ok(Include::None),
         Some(other) => {
-            let error = FieldError::invalid("includeObject", other, "must be 'Metadata', 'Object', 'None', or empty");
-            Err(Status::bad_request(format!("Unable to convert to Table as requested: {error}")).into())
+            let error = FieldError::invalid(
+                "includeObject",
+                other,
+                "must be 'Metadata', 'Object', 'None', or empty",
+            );
+            Err(Status::bad_request(format!("Unable to convert to Table as requested: {error}"))
+                .into())
         }
     }
 }
 
-pub(crate) fn convert(clock: &Clock, kind: &Kind, object: Value, representation: Representation, query: &Query) -> ApiResult<Value> {
+pub(crate) fn convert(
+    clock: &Clock,
+    kind: &Kind,
+    object: Value,
+    representation: Representation,
+    query: &Query,
+) -> ApiResult<Value> {
     match representation {
         Representation::Object => Ok(object),
         Representation::Metadata { version } => Ok(metadata_only(&object, version)),
@@ -50,7 +64,13 @@ pub(crate) fn convert(clock: &Clock, kind: &Kind, object: Value, representation:
 }
 
 /// Like `convert`, for a cached object. Reuses its encoded bytes if no conversion is needed.
-pub(crate) fn convert_stored(clock: &Clock, kind: &Kind, stored: &Arc<DecodedObject>, representation: Representation, query: &Query) -> ApiResult<Content> {
+pub(crate) fn convert_stored(
+    clock: &Clock,
+    kind: &Kind,
+    stored: &Arc<DecodedObject>,
+    representation: Representation,
+    query: &Query,
+) -> ApiResult<Content> {
     Ok(match representation {
         Representation::Object => Content::Shared(stored.clone()),
         _ => Content::Owned(convert(clock, kind, stored.object.clone(), representation, query)?),
@@ -64,7 +84,11 @@ fn with_array(mut head: Value, field: &str, items: Vec<Value>) -> Value {
 }
 
 pub(crate) fn metadata_only(object: &Value, version: &str) -> Value {
-    json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": object["metadata"]})
+    json!({
+        "kind": "PartialObjectMetadata",
+        "apiVersion": format!("meta.k8s.io/{version}"),
+        "metadata": object["metadata"],
+    })
 }
 
 /// Converts an object's raw JSON to a newline-terminated response. Returns `None` if the
@@ -73,7 +97,8 @@ pub(crate) fn convert_raw(mut object: Vec<u8>, representation: Representation) -
     match representation {
         Representation::Object => object.push(b'\n'),
         Representation::Metadata { version } => {
-            let (_, metadata) = fields_of(str::from_utf8(&object).ok()?).find(|(name, _)| *name == "metadata")?;
+            let (_, metadata) =
+                fields_of(str::from_utf8(&object).ok()?).find(|(name, _)| *name == "metadata")?;
             let head = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
             object = [head, version, r#"","metadata":"#, metadata, "}\n"].concat().into();
         }
@@ -83,17 +108,40 @@ pub(crate) fn convert_raw(mut object: Vec<u8>, representation: Representation) -
 }
 
 /// Builds a Table with one row. In a watch, `columns` is true only for the first event.
-pub(crate) fn single_row_table(clock: &Clock, kind: &Kind, object: &Value, metadata: Map, version: &str, include: Include, columns: bool) -> Value {
-    with_array(table_head(kind, metadata, version, columns), "rows", vec![row(kind, object, version, include, clock())])
+pub(crate) fn single_row_table(
+    clock: &Clock,
+    kind: &Kind,
+    object: &Value,
+    metadata: Map,
+    version: &str,
+    include: Include,
+    columns: bool,
+) -> Value {
+    with_array(
+        table_head(kind, metadata, version, columns),
+        "rows",
+        vec![row(kind, object, version, include, clock())],
+    )
 }
 
 /// Builds a Table without rows.
 pub(crate) fn table_head(kind: &Kind, metadata: Map, version: &str, columns: bool) -> Value {
     let definitions = if columns { table::columns(kind) } else { Value::Null };
-    json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata, "columnDefinitions": definitions})
+    json!({
+        "kind": "Table",
+        "apiVersion": format!("meta.k8s.io/{version}"),
+        "metadata": metadata,
+        "columnDefinitions": definitions,
+    })
 }
 
-pub(crate) fn row(kind: &Kind, object: &Value, version: &str, include: Include, now: Timestamp) -> Value {
+pub(crate) fn row(
+    kind: &Kind,
+    object: &Value,
+    version: &str,
+    include: Include,
+    now: Timestamp,
+) -> Value {
     let (cells, conditions) = table::row(kind, object, now);
     let mut row = with_array(json!({}), "cells", cells);
     if let Some(conditions) = conditions {

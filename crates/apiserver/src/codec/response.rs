@@ -106,11 +106,19 @@ pub(crate) fn text(code: StatusCode, body: &str) -> Response<Body> {
     with_type(code, "text/plain; charset=utf-8", Bytes::copy_from_slice(body.as_bytes()))
 }
 
-pub(crate) fn with_type(code: StatusCode, content_type: &'static str, body: Bytes) -> Response<Body> {
+pub(crate) fn with_type(
+    code: StatusCode,
+    content_type: &'static str,
+    body: Bytes,
+) -> Response<Body> {
     with_body(code, content_type, body.into())
 }
 
-pub(crate) fn with_body(code: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+pub(crate) fn with_body(
+    code: StatusCode,
+    content_type: &'static str,
+    body: Body,
+) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -124,7 +132,9 @@ pub(crate) fn failure(failure: &ApiError, headers: &HeaderMap) -> Response<Body>
         ApiError::PageNotFound => text(StatusCode::NOT_FOUND, "404 page not found\n"),
         ApiError::Status(status) => status_response(status, headers),
     };
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
@@ -141,7 +151,11 @@ fn status_response(status: &Status, headers: &HeaderMap) -> Response<Body> {
 /// Adds a `Warning: 299 - "text"` header for each distinct warning.
 pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
     let mut seen = HashSet::new();
-    for warning in warnings.iter().filter(|warning| !warning.is_empty() && seen.insert(*warning)).take(MAX_WARNINGS) {
+    for warning in warnings
+        .iter()
+        .filter(|warning| !warning.is_empty() && seen.insert(*warning))
+        .take(MAX_WARNINGS)
+    {
         let mut quoted = String::from("299 - \"");
         for character in warning.chars() {
             if quoted.len() >= MAX_WARNING_BYTES {
@@ -184,10 +198,17 @@ mod tests {
     fn warnings_are_quoted() {
         let mut headers = HeaderMap::new();
         let duplicate = "unknown field \"spec.zz\"".to_owned();
-        add_warnings(&mut headers, &[duplicate.clone(), "a\\b\nc".into(), duplicate, String::new()]);
-        let values: Vec<&str> = headers.get_all(header::WARNING).iter().map(|v| v.to_str().unwrap()).collect();
+        add_warnings(
+            &mut headers,
+            &[duplicate.clone(), "a\\b\nc".into(), duplicate, String::new()],
+        );
+        let values: Vec<&str> =
+            headers.get_all(header::WARNING).iter().map(|v| v.to_str().unwrap()).collect();
         assert_eq!(values, [r#"299 - "unknown field \"spec.zz\"""#, r#"299 - "a\\b c""#]);
-        add_warnings(&mut headers, &(0..500).map(|number| format!("{number}{}", "x".repeat(5000))).collect::<Vec<_>>());
+        add_warnings(
+            &mut headers,
+            &(0..500).map(|number| format!("{number}{}", "x".repeat(5000))).collect::<Vec<_>>(),
+        );
         assert!(headers.len() <= MAX_WARNINGS + 2);
     }
 }

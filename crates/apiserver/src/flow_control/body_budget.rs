@@ -44,7 +44,10 @@ impl BodyBudget {
 /// Returns the fairness key of `identity`. ServiceAccounts are grouped by namespace, because its
 /// owner can create any number of them.
 pub(crate) fn sender_key(identity: &Identity) -> u64 {
-    let namespace = identity.user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split(':').next());
+    let namespace = identity
+        .user
+        .strip_prefix("system:serviceaccount:")
+        .and_then(|rest| rest.split(':').next());
     piecework_fairness::flow_id(namespace.ok_or(&identity.user))
 }
 

@@ -39,13 +39,27 @@ pub(crate) struct Intake {
 impl Intake {
     /// Sizes the intake for the current tokio runtime.
     pub(crate) fn new() -> Self {
-        Intake { permits: Seats::new(worker_count() * INTAKE_PER_THREAD), max_queued: MAX_INTAKE_QUEUE }
+        Intake {
+            permits: Seats::new(worker_count() * INTAKE_PER_THREAD),
+            max_queued: MAX_INTAKE_QUEUE,
+        }
     }
 
     /// Waits until the request is admitted. `cert_identity` comes from the connection's client
     /// certificate.
-    pub(crate) async fn admit_request(&self, cert_identity: Option<&Identity>, peer: SocketAddr, headers: &HeaderMap, connection: &Connection) {
-        let flow = [cert_identity.map_or(UNVERIFIED_USER, sender_key), flow_id(peer.ip()), flow_id(headers.get(USER_AGENT)), peer.port().into()];
+    pub(crate) async fn admit_request(
+        &self,
+        cert_identity: Option<&Identity>,
+        peer: SocketAddr,
+        headers: &HeaderMap,
+        connection: &Connection,
+    ) {
+        let flow = [
+            cert_identity.map_or(UNVERIFIED_USER, sender_key),
+            flow_id(peer.ip()),
+            flow_id(headers.get(USER_AGENT)),
+            peer.port().into(),
+        ];
         if self.permits.is_congested_for(&flow, self.max_queued) {
             connection.abort();
         }
@@ -93,16 +107,27 @@ mod tests {
 
     #[tokio::test]
     async fn closes_connection_that_floods_full_queue() {
-        let (intake, headers) = (Intake { permits: Seats::new(0), max_queued: 2 }, HeaderMap::new());
+        let (intake, headers) =
+            (Intake { permits: Seats::new(0), max_queued: 2 }, HeaderMap::new());
         let connections: [Connection; 2] = Default::default();
         let mut waiting = Vec::new();
         // (sending connection, whether it is closed)
         for (port, is_closed) in [(0, false), (0, false), (1, false), (0, true)] {
             let connection = &connections[usize::from(port)];
-            let mut request = Box::pin(intake.admit_request(None, ([10, 0, 0, 1], port).into(), &headers, connection));
+            let mut request = Box::pin(intake.admit_request(
+                None,
+                ([10, 0, 0, 1], port).into(),
+                &headers,
+                connection,
+            ));
             assert!((&mut request).now_or_never().is_none());
             waiting.push(request);
-            assert_eq!(connection.aborted().now_or_never().is_some(), is_closed, "request {}", waiting.len());
+            assert_eq!(
+                connection.aborted().now_or_never().is_some(),
+                is_closed,
+                "request {}",
+                waiting.len()
+            );
         }
     }
 
@@ -114,8 +139,13 @@ mod tests {
             order.lock().unwrap().push(namespace);
         };
         let flood = [("flood", PACED_CREATE_BYTES); 4];
-        futures::future::join_all(flood.into_iter().chain([("other", PACED_CREATE_BYTES), ("small", PACED_CREATE_BYTES - 1)]).map(create))
-            .await;
+        futures::future::join_all(
+            flood
+                .into_iter()
+                .chain([("other", PACED_CREATE_BYTES), ("small", PACED_CREATE_BYTES - 1)])
+                .map(create),
+        )
+        .await;
         assert_eq!(*order.lock().unwrap(), ["small", "flood", "flood", "other", "flood", "flood"]);
     }
 }

@@ -16,7 +16,7 @@ use piecework_api::status::Status;
 
 use super::Throttle;
 use crate::{
-    error::{OVERLOAD_RETRY_SECONDS, ApiResult},
+    error::{ApiResult, OVERLOAD_RETRY_SECONDS},
     request::connection::ClientId,
 };
 
@@ -57,7 +57,11 @@ pub(crate) struct LongRunningPermit {
 impl Throttle<'_> {
     /// Registers a watch, or fails with 429. Returns `None` for in-process requests.
     pub(crate) fn open_watch(&self) -> ApiResult<Option<LongRunningPermit>> {
-        self.request.stop.as_ref().map(|_| self.control.watches.open(self.client_id(), MAX_OPEN_WATCHES, "watches")).transpose()
+        self.request
+            .stop
+            .as_ref()
+            .map(|_| self.control.watches.open(self.client_id(), MAX_OPEN_WATCHES, "watches"))
+            .transpose()
     }
 
     /// Like `open_watch`, for a stream. Tasks that outlive the response must keep a clone.
@@ -66,13 +70,21 @@ impl Throttle<'_> {
         self.request
             .stop
             .as_ref()
-            .map(|_| self.control.streams.open(self.client_id(), limit, "logs and other streams").map(Arc::new))
+            .map(|_| {
+                self.control
+                    .streams
+                    .open(self.client_id(), limit, "logs and other streams")
+                    .map(Arc::new)
+            })
             .transpose()
     }
 }
 
 /// Holds the permit until the response body is finished or dropped.
-pub(crate) fn hold_during_response(stream: Option<Arc<LongRunningPermit>>, response: Response<Body>) -> Response<Body> {
+pub(crate) fn hold_during_response(
+    stream: Option<Arc<LongRunningPermit>>,
+    response: Response<Body>,
+) -> Response<Body> {
     let Some(stream) = stream else { return response };
     response.map(|body| {
         Body::new(body.map_err(move |error| {
@@ -84,7 +96,12 @@ pub(crate) fn hold_during_response(stream: Option<Arc<LongRunningPermit>>, respo
 
 impl LongRunning {
     /// Acquires a permit, or fails with 429. `label` names the kind of request in the error.
-    pub(crate) fn open(self: &Arc<Self>, client_id @ [user, client]: ClientId, limit: usize, label: &str) -> ApiResult<LongRunningPermit> {
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        client_id @ [user, client]: ClientId,
+        limit: usize,
+        label: &str,
+    ) -> ApiResult<LongRunningPermit> {
         let mut counts = self.lock();
         let total = counts.total;
         let user_counts = counts.users.entry(user).or_default();
@@ -94,7 +111,10 @@ impl LongRunning {
             _ => user_counts.total,
         };
         if caller_count >= GUARANTEED_OPEN_REQUESTS {
-            let message = format!("too many {label} are open: {caller_count} of the server's {total} are yours; close some first");
+            let message = format!(
+                "too many {label} are open: {caller_count} of the server's {total} are yours; \
+                 close some first"
+            );
             return Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into());
         }
         *user_counts.clients.entry(client).or_default() += 1;
@@ -113,8 +133,18 @@ impl LongRunningPermit {
     /// clients of a user, but no request gets less than an even split.
     pub(crate) fn share_divisor(&self) -> usize {
         let ([user, client], counts) = (self.client_id, self.limiter.lock());
-        let divisor = |user_counts: &UserCounts| Some(counts.users.len() * user_counts.clients.len() * user_counts.clients.get(&client)?);
-        counts.users.get(&user).and_then(divisor).map_or(counts.total, |divisor| divisor.min(counts.total))
+        let divisor = |user_counts: &UserCounts| {
+            Some(
+                counts.users.len()
+                    * user_counts.clients.len()
+                    * user_counts.clients.get(&client)?,
+            )
+        };
+        counts
+            .users
+            .get(&user)
+            .and_then(divisor)
+            .map_or(counts.total, |divisor| divisor.min(counts.total))
     }
 }
 
@@ -147,7 +177,12 @@ mod tests {
         transport::pipeline::handle,
     };
 
-    fn open(limiter: &Arc<LongRunning>, client_id: ClientId, count: usize, limit: usize) -> Vec<LongRunningPermit> {
+    fn open(
+        limiter: &Arc<LongRunning>,
+        client_id: ClientId,
+        count: usize,
+        limit: usize,
+    ) -> Vec<LongRunningPermit> {
         (0..count).map_while(|_| limiter.open(client_id, limit, "").ok()).collect()
     }
 
@@ -155,8 +190,12 @@ mod tests {
     fn limits_clients_before_users() {
         let limiter = Arc::new(LongRunning::default());
         let client_ids = [[1, 0], [1, 1], [1, 2], [1, 3], [2, 0]];
-        let permits = client_ids.map(|client_id| open(&limiter, client_id, usize::MAX, 2 * GUARANTEED_OPEN_REQUESTS));
-        assert_eq!(permits.each_ref().map(Vec::len), [2, 1, 1, 0, 1].map(|times| times * GUARANTEED_OPEN_REQUESTS));
+        let permits = client_ids
+            .map(|client_id| open(&limiter, client_id, usize::MAX, 2 * GUARANTEED_OPEN_REQUESTS));
+        assert_eq!(
+            permits.each_ref().map(Vec::len),
+            [2, 1, 1, 0, 1].map(|times| times * GUARANTEED_OPEN_REQUESTS)
+        );
         drop(permits);
         assert!(limiter.lock().users.is_empty());
     }
@@ -165,15 +204,28 @@ mod tests {
     async fn rejects_at_limit_until_one_closes() {
         let server = server().await;
         server.post(PODS, &pod("p")).await.expect(201);
-        let (flow_control, user) = (&server.api.pipeline.flow_control, Arc::new(Identity::new("admin", &["system:masters"])));
+        let (flow_control, user) = (
+            &server.api.pipeline.flow_control,
+            Arc::new(Identity::new("admin", &["system:masters"])),
+        );
         let (_stop, stopping) = tokio::sync::watch::channel(false);
-        let origin = Origin { caller: Some(Arc::clone(&user)), stop: Some(ShutdownSignal(stopping)), ..Origin::default() };
+        let origin = Origin {
+            caller: Some(Arc::clone(&user)),
+            stop: Some(ShutdownSignal(stopping)),
+            ..Origin::default()
+        };
         let rows = [
             (&flow_control.watches, MAX_OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),
             (&flow_control.streams, MAX_OPEN_STREAMS, format!("{PODS}/p/log"), 204),
         ];
         for (limiter, limit, path, code) in rows {
-            let send = || handle(server.api.pipeline.clone(), origin.clone(), request("GET", &path, &[], Body::empty()));
+            let send = || {
+                handle(
+                    server.api.pipeline.clone(),
+                    origin.clone(),
+                    request("GET", &path, &[], Body::empty()),
+                )
+            };
             let _others = open(limiter, [sender_key(&user), 0], limit - 1, limit);
             let last = send().await;
             assert_eq!([last.status(), send().await.status()], [code, 429], "{path}");

@@ -48,7 +48,11 @@ impl FlowControl {
 
     /// Returns the throttle of a request. The caller owns `seat`, so that the seat stays taken
     /// while the response is compressed.
-    pub(crate) fn throttle<'a>(&'a self, request: &'a RequestInfo, seat: &'a OnceLock<RequestPermit>) -> Throttle<'a> {
+    pub(crate) fn throttle<'a>(
+        &'a self,
+        request: &'a RequestInfo,
+        seat: &'a OnceLock<RequestPermit>,
+    ) -> Throttle<'a> {
         Throttle { control: self, request, seat, heavy: None }
     }
 }

@@ -30,7 +30,8 @@ struct Overloaded;
 /// `Status`.
 pub(crate) fn mark<B>(response: &mut Response<B>, status: &Status) {
     // An eviction blocked by a disruption budget is also 429, but has a cause.
-    if status.code == 429 && status.details.as_ref().is_none_or(|details| details.causes.is_empty()) {
+    if status.code == 429 && status.details.as_ref().is_none_or(|details| details.causes.is_empty())
+    {
         response.extensions_mut().insert(Overloaded);
     }
 }
@@ -41,7 +42,11 @@ pub(crate) struct RejectionPacer(Mutex<Option<Instant>>);
 
 impl RejectionPacer {
     /// Returns when to send `response`, or `None` if it is not an overload rejection.
-    pub(crate) fn schedule<B>(&self, response: &Response<B>, received_at: Instant) -> Option<Instant> {
+    pub(crate) fn schedule<B>(
+        &self,
+        response: &Response<B>,
+        received_at: Instant,
+    ) -> Option<Instant> {
         response.extensions().get::<Overloaded>()?;
         let now = Instant::now();
         let mut next = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,7 +73,8 @@ mod tests {
         let send = async |status| {
             let mut response = Response::new(());
             mark(&mut response, &status);
-            tokio::time::sleep_until(pacer.schedule(&response, received_at).unwrap_or(received_at)).await;
+            tokio::time::sleep_until(pacer.schedule(&response, received_at).unwrap_or(received_at))
+                .await;
             received_at.elapsed().as_secs()
         };
         join_all(statuses.into_iter().map(send)).await
@@ -86,13 +92,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn caps_delay_at_seat_timeout_without_backlog() {
         let pacer = RejectionPacer::default();
-        assert_eq!(measure_delays(&pacer, vec![overloaded(); 250]).await.last(), Some(&SEAT_TIMEOUT.as_secs()));
+        assert_eq!(
+            measure_delays(&pacer, vec![overloaded(); 250]).await.last(),
+            Some(&SEAT_TIMEOUT.as_secs())
+        );
         assert_eq!(measure_delays(&pacer, vec![overloaded()]).await, [1]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn does_not_delay_other_responses() {
-        let blocked = overloaded().with_cause(Cause::new("DisruptionBudget", "needs 2 healthy Pods"));
+        let blocked =
+            overloaded().with_cause(Cause::new("DisruptionBudget", "needs 2 healthy Pods"));
         let statuses = vec![overloaded(), blocked, Status::internal("broken"), overloaded()];
         assert_eq!(measure_delays(&RejectionPacer::default(), statuses).await, [0, 0, 0, 1]);
     }

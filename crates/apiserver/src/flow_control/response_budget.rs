@@ -38,7 +38,9 @@ struct Usage {
 
 impl Usage {
     fn admits(&self, user: u64) -> bool {
-        self.by_user.get(&user).is_none_or(|user_bytes| user_bytes + self.total <= RESPONSE_BUDGET_BYTES)
+        self.by_user
+            .get(&user)
+            .is_none_or(|user_bytes| user_bytes + self.total <= RESPONSE_BUDGET_BYTES)
     }
 }
 
@@ -64,7 +66,11 @@ impl ResponseBudget {
             false
         });
         let reservation = Arc::new(Reservation { budget: self.clone(), user, bytes });
-        let chunks: Chunks = chunks.map(|bytes| Bytes::from_owner(TrackedChunk { bytes, _reservation: reservation.clone() })).collect();
+        let chunks: Chunks = chunks
+            .map(|bytes| {
+                Bytes::from_owner(TrackedChunk { bytes, _reservation: reservation.clone() })
+            })
+            .collect();
         tokio::spawn(close_when_stalled(Arc::downgrade(&reservation), connection));
         chunks
     }
@@ -110,8 +116,13 @@ impl AsRef<[u8]> for TrackedChunk {
 async fn close_when_stalled(reservation: Weak<Reservation>, connection: Connection) {
     while let chunks @ 1.. = reservation.strong_count() {
         tokio::time::sleep(STALL_TIMEOUT).await;
-        if reservation.strong_count() == chunks && reservation.upgrade().is_some_and(|reservation| reservation.is_blocking_others()) {
-            tracing::warn!("closing a connection that stopped reading a large response while other requests wait for memory");
+        if reservation.strong_count() == chunks
+            && reservation.upgrade().is_some_and(|reservation| reservation.is_blocking_others())
+        {
+            tracing::warn!(
+                "closing a connection that stopped reading a large response while other requests \
+                 wait for memory"
+            );
             return connection.abort();
         }
     }
@@ -165,7 +176,8 @@ mod tests {
         ];
         for (bytes, is_read, has_waiter, is_closed) in rows {
             let (budget, connection) = (ResponseBudget::default(), Connection::default());
-            let _other = budget.hold(2, response(RESPONSE_BUDGET_BYTES / 4 * 3), Connection::default());
+            let _other =
+                budget.hold(2, response(RESPONSE_BUDGET_BYTES / 4 * 3), Connection::default());
             let mut chunks = budget.hold(1, response(bytes), connection.clone());
             let mut waiting = Box::pin(budget.wait_for_capacity(2));
             assert!(!has_waiter || (&mut waiting).now_or_never().is_none());
@@ -173,7 +185,11 @@ mod tests {
                 tokio::time::sleep(STALL_TIMEOUT / 2).await;
                 drop(is_read.then(|| chunks.next()));
             }
-            assert_eq!(connection.aborted().now_or_never().is_some(), is_closed, "{bytes} {is_read} {has_waiter}");
+            assert_eq!(
+                connection.aborted().now_or_never().is_some(),
+                is_closed,
+                "{bytes} {is_read} {has_waiter}"
+            );
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::{
         body,
         chunks::{CHUNK_BYTES, Chunks, yield_if_full},
     },
-    error::{OVERLOAD_RETRY_SECONDS, ApiError, ApiResult},
+    error::{ApiError, ApiResult, OVERLOAD_RETRY_SECONDS},
     identity::{Identity, node_name},
     offload::{self, LARGE_BYTES, MAX_OFFLOADED_TASKS},
     request::{connection::ClientId, path::Target, verb::Verb},
@@ -126,17 +126,27 @@ fn client_key(peer: SocketAddr, headers: &HeaderMap) -> u64 {
 }
 
 fn overloaded() -> ApiError {
-    Status::too_many_requests("Too many requests, please try again later.", OVERLOAD_RETRY_SECONDS).into()
+    Status::too_many_requests("Too many requests, please try again later.", OVERLOAD_RETRY_SECONDS)
+        .into()
 }
 
 impl Fairness {
     /// Waits for a seat. `peer` is `None` for in-process components, which are never rejected. They
     /// need a seat for large objects only, so that a user cannot saturate the CPUs through the
     /// controllers.
-    async fn acquire(&self, peer: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, work: Work) -> ApiResult<Option<RequestPermit>> {
+    async fn acquire(
+        &self,
+        peer: Option<SocketAddr>,
+        caller: &Identity,
+        headers: &HeaderMap,
+        work: Work,
+    ) -> ApiResult<Option<RequestPermit>> {
         let Some(peer) = peer else {
             let Work::LargeObject = work else { return Ok(None) };
-            return Ok(Some(RequestPermit { _seat: self.large_objects.acquire(&[0, sender_key(caller), 0]).await, budget: self.object_budget.clone() }));
+            return Ok(Some(RequestPermit {
+                _seat: self.large_objects.acquire(&[0, sender_key(caller), 0]).await,
+                budget: self.object_budget.clone(),
+            }));
         };
         let seats = match work {
             _ if node_name(caller).is_some() => &self.nodes,
@@ -146,7 +156,11 @@ impl Fairness {
             Work::LargeDeletion => &self.large_deletions,
             Work::Write => &self.writes,
         };
-        let budget = if matches!(work, Work::LargeList | Work::LargeDeletion) { &self.list_budget } else { &self.object_budget };
+        let budget = if matches!(work, Work::LargeList | Work::LargeDeletion) {
+            &self.list_budget
+        } else {
+            &self.object_budget
+        };
         let flow @ [user, ..] = flow(caller, peer, headers);
         // Light users are not rejected because of heavy ones. Also, a queued connection costs no
         // CPU, whereas a rejected one may retry immediately (docs/performance.md).
@@ -172,7 +186,10 @@ impl Fairness {
 impl Throttle<'_> {
     /// Returns the user and client that sent the request.
     pub(crate) fn client_id(&self) -> ClientId {
-        [sender_key(&self.request.caller), self.request.peer.map_or(0, |peer| client_key(peer, &self.request.headers))]
+        [
+            sender_key(&self.request.caller),
+            self.request.peer.map_or(0, |peer| client_key(peer, &self.request.headers)),
+        ]
     }
 
     /// Records the connection's owner and whether the request targets large data. Call it after
@@ -185,7 +202,11 @@ impl Throttle<'_> {
         let key = |name| keys::object(path.kind, path.namespace.as_deref(), name);
         self.heavy = match path.name.as_deref() {
             Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(Work::LargeObject),
-            None if verb == Verb::DeleteCollection && store.usage(&key("")).in_directory >= LARGE_LIST_BYTES => Some(Work::LargeDeletion),
+            None if verb == Verb::DeleteCollection
+                && store.usage(&key("")).in_directory >= LARGE_LIST_BYTES =>
+            {
+                Some(Work::LargeDeletion)
+            }
             _ => None,
         };
     }
@@ -197,18 +218,30 @@ impl Throttle<'_> {
 
     /// Waits for a seat to list a collection. `bytes` is the stored size that may be scanned.
     pub(crate) async fn acquire_list_seat(&self, bytes: usize) -> ApiResult<()> {
-        self.wait_for_seat(if bytes < LARGE_LIST_BYTES { Work::Read } else { Work::LargeList }).await
+        self.wait_for_seat(if bytes < LARGE_LIST_BYTES { Work::Read } else { Work::LargeList })
+            .await
     }
 
     /// Reads the whole body and then waits for a seat, so that a slow sender does not hold one.
     pub(crate) async fn read_body(&self, body: Body) -> ApiResult<Bytes> {
         let fairness = &self.control.fairness;
         // Nodes have their own budget, so that other clients cannot block heartbeats.
-        let budget = if node_name(&self.request.caller).is_some() { &fairness.node_body_budget } else { &fairness.body_budget };
+        let budget = if node_name(&self.request.caller).is_some() {
+            &fairness.node_body_budget
+        } else {
+            &fairness.body_budget
+        };
         let mut reservation = self.request.peer.map(|_| budget.reserve(&self.request.caller));
-        let charge = |bytes| if reservation.as_mut().is_none_or(|reservation| reservation.add(bytes)) { Ok(()) } else { Err(overloaded()) };
+        let charge = |bytes| {
+            if reservation.as_mut().is_none_or(|reservation| reservation.add(bytes)) {
+                Ok(())
+            } else {
+                Err(overloaded())
+            }
+        };
         let bytes = body::read(body, charge).await?;
-        let is_large = bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
+        let is_large =
+            bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
         self.wait_for_seat(if is_large { Work::LargeObject } else { Work::Write }).await?;
         Ok(bytes)
     }
@@ -216,36 +249,56 @@ impl Throttle<'_> {
     /// Returns the pool and flow for replaying watch history, which costs as much as a list.
     /// Returns `None` for in-process requests.
     pub(crate) fn catch_up_queue(&self) -> Option<(Seats, Flow)> {
-        self.request.peer.map(|peer| (self.control.fairness.watch_catch_up.clone(), flow(&self.request.caller, peer, &self.request.headers)))
+        self.request.peer.map(|peer| {
+            (
+                self.control.fairness.watch_catch_up.clone(),
+                flow(&self.request.caller, peer, &self.request.headers),
+            )
+        })
     }
 
     /// Charges `chunks` to the response budget. Call it while the request holds its seat.
     pub(crate) fn track_chunks(&self, chunks: Chunks) -> Chunks {
         match (self.seat.get().filter(|_| chunks.bytes() > CHUNK_BYTES), &self.request.connection) {
-            (Some(permit), Some(connection)) => {
-                permit.budget.hold(sender_key(&self.request.caller), chunks.flat_map(response_budget::split).collect(), connection.clone())
-            }
+            (Some(permit), Some(connection)) => permit.budget.hold(
+                sender_key(&self.request.caller),
+                chunks.flat_map(response_budget::split).collect(),
+                connection.clone(),
+            ),
             _ => chunks,
         }
     }
 
     /// Like `track_chunks`, for a complete response. Streams are passed through.
     pub(crate) async fn track_response(&self, response: Response<Body>) -> Response<Body> {
-        if self.seat.get().is_none() || response.body().size_hint().exact().is_none_or(|bytes| bytes <= CHUNK_BYTES as u64) {
+        if self.seat.get().is_none()
+            || response.body().size_hint().exact().is_none_or(|bytes| bytes <= CHUNK_BYTES as u64)
+        {
             return response;
         }
         let (mut parts, body) = response.into_parts();
         // A body of known length is in memory already.
-        let chunks: Vec<Bytes> = body.into_data_stream().filter_map(|chunk| ready(chunk.ok())).collect().await;
+        let chunks: Vec<Bytes> =
+            body.into_data_stream().filter_map(|chunk| ready(chunk.ok())).collect().await;
         let chunks = self.track_chunks(chunks.into_iter().collect());
         parts.headers.insert(CONTENT_LENGTH, chunks.bytes().into());
-        Response::from_parts(parts, Body::from_stream(stream::iter(chunks).then(|chunk| yield_if_full(chunk).map(Ok::<_, Infallible>))))
+        Response::from_parts(
+            parts,
+            Body::from_stream(
+                stream::iter(chunks).then(|chunk| yield_if_full(chunk).map(Ok::<_, Infallible>)),
+            ),
+        )
     }
 
     /// Acquires a seat, which is held until the response is ready.
     async fn wait_for_seat(&self, work: Work) -> ApiResult<()> {
         let work = self.heavy.unwrap_or(work);
-        if let Some(seat) = self.control.fairness.acquire(self.request.peer, &self.request.caller, &self.request.headers, work).await? {
+        if let Some(seat) = self
+            .control
+            .fairness
+            .acquire(self.request.peer, &self.request.caller, &self.request.headers, work)
+            .await?
+        {
             // A request acquires at most one seat, so this cannot fail.
             let _ = self.seat.set(seat);
         }
@@ -266,17 +319,21 @@ mod tests {
 
     use super::*;
     use crate::{
-        request::Origin,
+        request::{Origin, RequestInfo},
         tests::{CONFIGMAPS, request, server, version_of},
-        transport::pipeline::handle,
+        transport::pipeline::{Pipeline, handle},
     };
-    use crate::{request::RequestInfo, transport::pipeline::Pipeline};
 
     fn client(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()
     }
 
-    async fn send_as_client(pipeline: &Arc<Pipeline>, method: &str, path: &str, body: &str) -> Response<Body> {
+    async fn send_as_client(
+        pipeline: &Arc<Pipeline>,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> Response<Body> {
         let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
         let origin = Origin { caller, peer: Some(client(1)), ..Origin::default() };
         handle(Arc::clone(pipeline), origin, request(method, path, &[], body.to_owned())).await
@@ -295,7 +352,10 @@ mod tests {
             let (fairness, order) = (&fairness, &order);
             async move {
                 let headers = HeaderMap::from_iter([(USER_AGENT, user_agent.parse().unwrap())]);
-                let _seat = fairness.acquire(Some(client(port)), &Identity::new(user, &[]), &headers, Work::Write).await.unwrap();
+                let _seat = fairness
+                    .acquire(Some(client(port)), &Identity::new(user, &[]), &headers, Work::Write)
+                    .await
+                    .unwrap();
                 order.lock().unwrap().push(port);
             }
         };
@@ -314,13 +374,24 @@ mod tests {
     async fn rejects_when_queue_is_full() {
         let fairness = Fairness::default();
         let _taken = take_all(&fairness.reads);
-        let (admin, node) = (Identity::new("admin", &["system:masters"]), Identity::new("system:node:n", &["system:nodes"]));
+        let (admin, node) = (
+            Identity::new("admin", &["system:masters"]),
+            Identity::new("system:node:n", &["system:nodes"]),
+        );
         let headers = HeaderMap::new();
         let acquire = |peer, caller, work| fairness.acquire(peer, caller, &headers, work).boxed();
-        let mut waiting: Vec<_> = (0..MAX_QUEUED_REQUESTS).map(|_| acquire(Some(client(1)), &admin, Work::Read)).collect();
+        let mut waiting: Vec<_> = (0..MAX_QUEUED_REQUESTS)
+            .map(|_| acquire(Some(client(1)), &admin, Work::Read))
+            .collect();
         assert!(waiting.iter_mut().all(|future| future.now_or_never().is_none()));
-        let Err(ApiError::Status(status)) = acquire(Some(client(1)), &admin, Work::Read).await else { panic!("expected a rejection") };
-        assert_eq!((status.code, status.details.unwrap().retry_after_seconds), (429, Some(OVERLOAD_RETRY_SECONDS)));
+        let Err(ApiError::Status(status)) = acquire(Some(client(1)), &admin, Work::Read).await
+        else {
+            panic!("expected a rejection")
+        };
+        assert_eq!(
+            (status.code, status.details.unwrap().retry_after_seconds),
+            (429, Some(OVERLOAD_RETRY_SECONDS))
+        );
         // Another connection may still queue. In-process reads need no seat, and writes and nodes
         // have separate pools.
         assert!(acquire(Some(client(2)), &admin, Work::Read).now_or_never().is_none());
@@ -333,11 +404,17 @@ mod tests {
     #[tokio::test]
     async fn large_requests_use_their_own_pools() {
         let server = server().await;
-        let large = json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(LARGE_LIST_BYTES)}});
+        let large =
+            json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(LARGE_LIST_BYTES)}});
         let small = json!({"metadata": {"name": "small"}});
         server.post(CONFIGMAPS, &small).await.expect(201);
-        let version = server.post(CONFIGMAPS, &large).await.expect(201)["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
-        let (large, small, other_namespace) = (large.to_string(), small.to_string(), "/api/v1/namespaces/kube-system/configmaps");
+        let version =
+            server.post(CONFIGMAPS, &large).await.expect(201)["metadata"]["resourceVersion"]
+                .as_str()
+                .unwrap()
+                .to_owned();
+        let (large, small, other_namespace) =
+            (large.to_string(), small.to_string(), "/api/v1/namespaces/kube-system/configmaps");
         tokio::time::pause();
         // (method, path, body, required pool)
         let rows = [
@@ -347,7 +424,12 @@ mod tests {
             ("GET", format!("{CONFIGMAPS}?watch=true&resourceVersion={version}"), "", ""),
             ("GET", format!("{CONFIGMAPS}?fieldSelector=metadata.name%3Dsmall"), "", ""),
             ("GET", other_namespace.to_owned(), "", ""),
-            ("GET", format!("{other_namespace}?resourceVersion={version}&resourceVersionMatch=Exact"), "", "lists"),
+            (
+                "GET",
+                format!("{other_namespace}?resourceVersion={version}&resourceVersionMatch=Exact"),
+                "",
+                "lists",
+            ),
             ("GET", format!("{CONFIGMAPS}/large"), "", "objects"),
             ("GET", format!("{CONFIGMAPS}/small"), "", ""),
             ("DELETE", format!("{CONFIGMAPS}/large?dryRun=All"), "", "objects"),
@@ -356,12 +438,18 @@ mod tests {
             ("DELETE", format!("{CONFIGMAPS}?dryRun=All"), "", "deletions"),
             ("DELETE", format!("{other_namespace}?dryRun=All"), "", ""),
         ];
-        let Fairness { large_lists, large_objects, large_deletions, .. } = &server.api.pipeline.flow_control.fairness;
-        for (pool, seats) in [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)] {
+        let Fairness { large_lists, large_objects, large_deletions, .. } =
+            &server.api.pipeline.flow_control.fairness;
+        for (pool, seats) in
+            [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)]
+        {
             let _taken = take_all(seats);
             for (method, path, body, needed) in &rows {
                 let code = send_as_client(&server.api.pipeline, method, path, body).await.status();
-                assert!(if *needed == pool { code == 429 } else { code.is_success() }, "{method} {path} without {pool}: {code}");
+                assert!(
+                    if *needed == pool { code == 429 } else { code.is_success() },
+                    "{method} {path} without {pool}: {code}"
+                );
             }
         }
     }
@@ -369,12 +457,16 @@ mod tests {
     #[tokio::test]
     async fn watch_history_is_queued_but_live_events_are_not() {
         let server = server().await;
-        let large = |name| json!({"metadata": {"name": name}, "data": {"a": "x".repeat(LARGE_BYTES)}});
+        let large =
+            |name| json!({"metadata": {"name": name}, "data": {"a": "x".repeat(LARGE_BYTES)}});
         let version = version_of(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
         let taken = take_all(&server.api.pipeline.flow_control.fairness.watch_catch_up);
         let watch = async |after| {
             let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={after}");
-            send_as_client(&server.api.pipeline, "GET", &path, "").await.into_body().into_data_stream()
+            send_as_client(&server.api.pipeline, "GET", &path, "")
+                .await
+                .into_body()
+                .into_data_stream()
         };
         let (mut behind, mut up_to_date) = (watch(version - 1).await, watch(version).await);
         server.post(CONFIGMAPS, &large("present")).await.expect(201);
@@ -391,14 +483,25 @@ mod tests {
         let flow_control = &server.api.pipeline.flow_control;
         let _others: Vec<_> = (1..usize::BITS)
             .map(|number| {
-                let mut body = flow_control.fairness.body_budget.reserve(&Identity::new(format!("other-{number}"), &[]));
+                let mut body = flow_control
+                    .fairness
+                    .body_budget
+                    .reserve(&Identity::new(format!("other-{number}"), &[]));
                 assert!(body.add(crate::flow_control::body_budget::BODY_BUDGET_BYTES >> number));
                 body
             })
             .collect();
-        for (caller, expected) in [(Identity::new("ann", &[]), false), (Identity::new("system:node:n", &["system:nodes"]), true)] {
-            let request = RequestInfo { caller: Arc::new(caller), peer: Some(client(1)), ..RequestInfo::default() };
-            let result = flow_control.throttle(&request, &OnceLock::new()).read_body(Body::from("{}")).await;
+        for (caller, expected) in [
+            (Identity::new("ann", &[]), false),
+            (Identity::new("system:node:n", &["system:nodes"]), true),
+        ] {
+            let request = RequestInfo {
+                caller: Arc::new(caller),
+                peer: Some(client(1)),
+                ..RequestInfo::default()
+            };
+            let result =
+                flow_control.throttle(&request, &OnceLock::new()).read_body(Body::from("{}")).await;
             assert_eq!(result.is_ok(), expected, "{}", request.caller.user);
         }
     }

@@ -29,7 +29,12 @@ use crate::{
     strategy::KindStrategy,
 };
 
-pub(crate) async fn create(exchange: &Exchange<'_>, kind: &'static Kind, namespace: Option<&str>, content: Body) -> ApiResult<ApiResponse> {
+pub(crate) async fn create(
+    exchange: &Exchange<'_>,
+    kind: &'static Kind,
+    namespace: Option<&str>,
+    content: Body,
+) -> ApiResult<ApiResponse> {
     if kind.namespaced() && namespace.is_none() {
         return Err(Status::method_not_allowed("create", kind).into());
     }
@@ -39,10 +44,22 @@ pub(crate) async fn create(exchange: &Exchange<'_>, kind: &'static Kind, namespa
     exchange.throttle.pace_create(namespace, bytes.len()).await;
     let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
     let decoded = decode::object(kind, value, duplicates, options.validation)?;
-    let (object, warnings) =
-        create_object(exchange, kind, namespace, decoded.object, options.dry_run, FieldOwner::Creator(&options.manager(&exchange.request.headers)))
-            .await?;
-    let body = render::convert_stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
+    let (object, warnings) = create_object(
+        exchange,
+        kind,
+        namespace,
+        decoded.object,
+        options.dry_run,
+        FieldOwner::Creator(&options.manager(&exchange.request.headers)),
+    )
+    .await?;
+    let body = render::convert_stored(
+        &exchange.state.storage.clock,
+        kind,
+        &object,
+        representation,
+        &exchange.request.query,
+    )?;
     Ok(ApiResponse::created(body).with_warnings(decoded.warnings).with_warnings(warnings))
 }
 
@@ -54,20 +71,55 @@ pub(crate) async fn create_on_apply(
     options: &WriteOptions,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
     update::check_names(write, config)?;
-    filter::authorize_create(&exchange.state.authorizer, exchange.request, write.kind, write.namespace, write.name).await?;
+    filter::authorize_create(
+        &exchange.state.authorizer,
+        exchange.request,
+        write.kind,
+        write.namespace,
+        write.name,
+    )
+    .await?;
     let time = exchange.state.storage.time();
     let manager = options.manager(&exchange.request.headers);
     let author = write.author(&manager, &time);
     let applied = managed_fields::apply(write.kind, None, config, &author, options.force)?;
     let object = without_version(applied.object.clone());
-    create_object(exchange, write.kind, write.namespace, object, options.dry_run, FieldOwner::Applier(&applied, &manager)).await
+    create_object(
+        exchange,
+        write.kind,
+        write.namespace,
+        object,
+        options.dry_run,
+        FieldOwner::Applier(&applied, &manager),
+    )
+    .await
 }
 
 /// Handles a PUT to an object that does not exist, for kinds that allow create on update.
-pub(crate) async fn create_on_update(exchange: &Exchange<'_>, write: &WriteRequest<'_>, object: Value, manager: &str) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
-    filter::authorize_create(&exchange.state.authorizer, exchange.request, write.kind, write.namespace, write.name).await?;
+pub(crate) async fn create_on_update(
+    exchange: &Exchange<'_>,
+    write: &WriteRequest<'_>,
+    object: Value,
+    manager: &str,
+) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
+    filter::authorize_create(
+        &exchange.state.authorizer,
+        exchange.request,
+        write.kind,
+        write.namespace,
+        write.name,
+    )
+    .await?;
     let object = without_version(object);
-    create_object(exchange, write.kind, write.namespace, object, write.dry_run, FieldOwner::Creator(manager)).await
+    create_object(
+        exchange,
+        write.kind,
+        write.namespace,
+        object,
+        write.dry_run,
+        FieldOwner::Creator(manager),
+    )
+    .await
 }
 
 /// Inserts the object and, for a Namespace, its default objects.
@@ -79,11 +131,30 @@ async fn create_object(
     dry_run: bool,
     owner: FieldOwner<'_>,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
-    let created = insert_as(&exchange.state.registry, &exchange.request.caller, kind, namespace, object, dry_run, owner).await?;
+    let created = insert_as(
+        &exchange.state.registry,
+        &exchange.request.caller,
+        kind,
+        namespace,
+        object,
+        dry_run,
+        owner,
+    )
+    .await?;
     if KindStrategy::for_kind(kind).is_namespace && !dry_run {
-        bootstrap::add_default_objects(&exchange.state.registry, meta::name(&created.0.object)).await?;
+        bootstrap::add_default_objects(&exchange.state.registry, meta::name(&created.0.object))
+            .await?;
     }
-    Ok((admission::token_secret::redact_token(&exchange.state.authorizer, &exchange.request.caller, kind, created.0).await?, created.1))
+    Ok((
+        admission::token_secret::redact_token(
+            &exchange.state.authorizer,
+            &exchange.request.caller,
+            kind,
+            created.0,
+        )
+        .await?,
+        created.1,
+    ))
 }
 
 /// Removes `resourceVersion`, which refers to an object that no longer exists.

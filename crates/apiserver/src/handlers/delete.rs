@@ -24,15 +24,32 @@ use crate::{
     },
 };
 
-pub(crate) async fn delete(exchange: &Exchange<'_>, path: &ResourcePath, name: &str, content: Body) -> ApiResult<ApiResponse> {
+pub(crate) async fn delete(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    name: &str,
+    content: Body,
+) -> ApiResult<ApiResponse> {
     let kind = path.kind;
     let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
     let bytes = exchange.throttle.read_body(content).await?;
-    let options = delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;
-    let deleted = remove(&exchange.state.registry, &exchange.request.caller, kind, path.namespace.as_deref(), name, &options).await?;
+    let options =
+        delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;
+    let deleted = remove(
+        &exchange.state.registry,
+        &exchange.request.caller,
+        kind,
+        path.namespace.as_deref(),
+        name,
+        &options,
+    )
+    .await?;
     let response = if deleted.removed_at.is_some() && !kind.delete_returns_object {
         let status = Status::success(kind, name, meta::uid(&deleted.object));
-        ApiResponse::ok(piecework_json::to_value(status).map_err(|error| Status::internal(error.to_string()))?)
+        ApiResponse::ok(
+            piecework_json::to_value(status)
+                .map_err(|error| Status::internal(error.to_string()))?,
+        )
     } else {
         ApiResponse::ok(render_deleted(&deleted, exchange, kind, representation)?)
     };
@@ -42,27 +59,48 @@ pub(crate) async fn delete(exchange: &Exchange<'_>, path: &ResourcePath, name: &
 }
 
 /// Deletes all objects that match the selectors and returns them as they were before deletion.
-pub(crate) async fn delete_collection(exchange: &Exchange<'_>, path: &ResourcePath, content: Body) -> ApiResult<Response<Body>> {
+pub(crate) async fn delete_collection(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    content: Body,
+) -> ApiResult<Response<Body>> {
     let kind = path.kind;
     if kind.namespaced() && path.namespace.is_none() {
         return Err(Status::method_not_allowed("deletecollection", kind).into());
     }
     let mut writer = ListWriter::new(exchange.request, kind, exchange.state.storage.now())?;
     let bytes = exchange.throttle.read_body(content).await?;
-    let options = delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;
+    let options =
+        delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;
     let list_options = list_options::parse(&exchange.request.query, kind, Purpose::List)?;
     let (namespace, mut names) = (path.namespace.as_deref(), Vec::new());
-    let list_meta = scan::visit(&exchange.state.storage, kind, namespace, &list_options, &mut |item| {
-        names.push(keys::name(&item.entry.key).to_owned());
-        writer.add(item)
-    })
-    .await?;
+    let list_meta =
+        scan::visit(&exchange.state.storage, kind, namespace, &list_options, &mut |item| {
+            names.push(keys::name(&item.entry.key).to_owned());
+            writer.add(item)
+        })
+        .await?;
     let mut warnings = Vec::new();
     for names in names.chunks(MAX_CONCURRENT_DELETIONS) {
-        let removals = names.iter().map(|name| remove(&exchange.state.registry, &exchange.request.caller, kind, namespace, name, &options));
+        let removals = names.iter().map(|name| {
+            remove(
+                &exchange.state.registry,
+                &exchange.request.caller,
+                kind,
+                namespace,
+                name,
+                &options,
+            )
+        });
         for removal in join_all(removals).await {
             match removal {
-                Ok(deleted) => warnings.extend(deleted.warnings.into_iter().filter(|warning| !warnings.contains(warning)).collect::<Vec<_>>()),
+                Ok(deleted) => warnings.extend(
+                    deleted
+                        .warnings
+                        .into_iter()
+                        .filter(|warning| !warnings.contains(warning))
+                        .collect::<Vec<_>>(),
+                ),
                 Err(ApiError::Status(status)) if status.code == 404 => {}
                 Err(failure) => return Err(failure),
             }
@@ -73,19 +111,37 @@ pub(crate) async fn delete_collection(exchange: &Exchange<'_>, path: &ResourcePa
     Ok(response)
 }
 
-fn render_deleted(deleted: &DeleteResult, exchange: &Exchange<'_>, kind: &Kind, representation: Representation) -> ApiResult<Content> {
-    let is_json = || negotiation::encoding_for_kind(&exchange.request.headers, representation.kind().unwrap_or(kind.kind)) == Encoding::Json;
-    let raw_json = deleted
-        .undecoded
-        .as_ref()
-        .filter(|_| is_json())
-        .and_then(|entry| raw_deletion::last_state(kind, entry, entry.mod_revision, deleted.removed_at?));
+fn render_deleted(
+    deleted: &DeleteResult,
+    exchange: &Exchange<'_>,
+    kind: &Kind,
+    representation: Representation,
+) -> ApiResult<Content> {
+    let is_json = || {
+        negotiation::encoding_for_kind(
+            &exchange.request.headers,
+            representation.kind().unwrap_or(kind.kind),
+        ) == Encoding::Json
+    };
+    let raw_json = deleted.undecoded.as_ref().filter(|_| is_json()).and_then(|entry| {
+        raw_deletion::last_state(kind, entry, entry.mod_revision, deleted.removed_at?)
+    });
     if let Some(content) = raw_json.and_then(|object| render::convert_raw(object, representation)) {
         return Ok(content);
     }
-    let mut object = deleted.undecoded.as_ref().map_or_else(|| Ok(deleted.object.clone()), |entry| keys::decode(kind, entry))?;
+    let mut object = deleted
+        .undecoded
+        .as_ref()
+        .map_or_else(|| Ok(deleted.object.clone()), |entry| keys::decode(kind, entry))?;
     if let Some(removed_at) = deleted.removed_at {
         deletion::mark_removed(kind, &mut object, removed_at);
     }
-    Ok(render::convert(&exchange.state.storage.clock, kind, object, representation, &exchange.request.query)?.into())
+    Ok(render::convert(
+        &exchange.state.storage.clock,
+        kind,
+        object,
+        representation,
+        &exchange.request.query,
+    )?
+    .into())
 }

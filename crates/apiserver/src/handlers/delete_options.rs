@@ -12,7 +12,9 @@ use piecework_api::{
 use piecework_json::Value;
 
 use super::write_options;
-use crate::{codec::body, error::ApiResult, request::query::Query, storage::deletion::DeleteOptions};
+use crate::{
+    codec::body, error::ApiResult, request::query::Query, storage::deletion::DeleteOptions,
+};
 
 pub(crate) fn parse(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> ApiResult<DeleteOptions> {
     if !bytes.is_empty() {
@@ -35,19 +37,27 @@ pub(crate) fn parse(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> ApiRes
 
 /// Parses a DeleteOptions object, which may also be embedded in an Eviction.
 pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
-    let Some(fields) = value.as_object() else { return Err(Status::bad_request("delete options must be an object").into()) };
+    let Some(fields) = value.as_object() else {
+        return Err(Status::bad_request("delete options must be an object").into());
+    };
     if !matches!(fields.get("kind").and_then(Value::as_str), None | Some("" | "DeleteOptions")) {
-        return Err(Status::bad_request("the body of a DELETE must be of kind DeleteOptions").into());
+        return Err(
+            Status::bad_request("the body of a DELETE must be of kind DeleteOptions").into()
+        );
     }
-    let type_error = |field: &str, expected: &str| Status::bad_request(format!("DeleteOptions.{field} must be {expected}"));
+    let type_error = |field: &str, expected: &str| {
+        Status::bad_request(format!("DeleteOptions.{field} must be {expected}"))
+    };
     let present = |field: &str| fields.get(field).filter(|value| !value.is_null());
     let mut errors = Vec::new();
     let mut options = DeleteOptions::default();
     if let Some(seconds) = present("gracePeriodSeconds") {
-        options.grace_period_seconds = Some(seconds.as_i64().ok_or_else(|| type_error("gracePeriodSeconds", "an integer"))?);
+        options.grace_period_seconds =
+            Some(seconds.as_i64().ok_or_else(|| type_error("gracePeriodSeconds", "an integer"))?);
     }
     if let Some(orphan) = present("orphanDependents") {
-        options.orphan_dependents = Some(orphan.as_bool().ok_or_else(|| type_error("orphanDependents", "a boolean"))?);
+        options.orphan_dependents =
+            Some(orphan.as_bool().ok_or_else(|| type_error("orphanDependents", "a boolean"))?);
     }
     if let Some(policy) = present("propagationPolicy") {
         if options.orphan_dependents.is_some() {
@@ -59,14 +69,19 @@ pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
             Some("Background") => options.propagation = Some(Propagation::Background),
             Some("Foreground") => options.propagation = Some(Propagation::Foreground),
             Some(other) => {
-                errors.push(FieldError::not_supported("propagationPolicy", other, &["Foreground", "Background", "Orphan", "nil"]));
+                errors.push(FieldError::not_supported(
+                    "propagationPolicy",
+                    other,
+                    &["Foreground", "Background", "Orphan", "nil"],
+                ));
             }
             None => return Err(type_error("propagationPolicy", "a string").into()),
         }
     }
     // A malformed precondition or dryRun must fail the request rather than be ignored.
     if let Some(preconditions) = present("preconditions") {
-        let preconditions = preconditions.as_object().ok_or_else(|| type_error("preconditions", "an object"))?;
+        let preconditions =
+            preconditions.as_object().ok_or_else(|| type_error("preconditions", "an object"))?;
         let text = |field: &str| match preconditions.get(field) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(text)) => Ok(Some(text.clone())),
@@ -77,8 +92,14 @@ pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
     }
     if let Some(values) = present("dryRun") {
         let list_of_strings = || type_error("dryRun", "a list of strings");
-        let values: Option<Vec<&str>> = values.as_array().ok_or_else(list_of_strings)?.iter().map(Value::as_str).collect();
-        options.dry_run = write_options::parse_dry_run(&values.ok_or_else(list_of_strings)?, &mut errors);
+        let values: Option<Vec<&str>> =
+            values.as_array().ok_or_else(list_of_strings)?.iter().map(Value::as_str).collect();
+        options.dry_run =
+            write_options::parse_dry_run(&values.ok_or_else(list_of_strings)?, &mut errors);
     }
-    if errors.is_empty() { Ok(options) } else { Err(Status::invalid_options("DeleteOptions", errors).into()) }
+    if errors.is_empty() {
+        Ok(options)
+    } else {
+        Err(Status::invalid_options("DeleteOptions", errors).into())
+    }
 }

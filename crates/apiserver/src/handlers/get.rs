@@ -13,13 +13,24 @@ use crate::{
     storage::{lookup::get_object, revisions},
 };
 
-pub(crate) async fn get(exchange: &Exchange<'_>, path: &ResourcePath, name: &str) -> ApiResult<ApiResponse> {
+pub(crate) async fn get(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    name: &str,
+) -> ApiResult<ApiResponse> {
     let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
     // Wait for a future revision before taking a seat.
     if let Some(text) = exchange.request.query.non_empty("resourceVersion") {
         revisions::wait_for(&exchange.state.storage, revisions::parse(text)?).await?;
     }
     exchange.throttle.acquire_read_seat().await?;
-    let object = get_object(&exchange.state.storage, path.kind, path.namespace.as_deref(), name).await?;
-    Ok(ApiResponse::ok(render::convert_stored(&exchange.state.storage.clock, path.kind, &object, representation, &exchange.request.query)?))
+    let object =
+        get_object(&exchange.state.storage, path.kind, path.namespace.as_deref(), name).await?;
+    Ok(ApiResponse::ok(render::convert_stored(
+        &exchange.state.storage.clock,
+        path.kind,
+        &object,
+        representation,
+        &exchange.request.query,
+    )?))
 }

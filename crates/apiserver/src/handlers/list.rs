@@ -11,11 +11,14 @@ use crate::{
     storage::{
         keys,
         list_options::{self, ListOptions, Purpose},
-        scan::{Visitor, ScanResult, single_name, resolve_revision, visit_at},
+        scan::{ScanResult, Visitor, resolve_revision, single_name, visit_at},
     },
 };
 
-pub(crate) async fn list(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiResult<Response<Body>> {
+pub(crate) async fn list(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+) -> ApiResult<Response<Body>> {
     let mut writer = ListWriter::new(exchange.request, path.kind, exchange.state.storage.now())?;
     let options = list_options::parse(&exchange.request.query, path.kind, Purpose::List)?;
     let list_meta = visit_throttled(exchange, path, &options, &mut |item| writer.add(item)).await?;
@@ -23,8 +26,14 @@ pub(crate) async fn list(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiRes
 }
 
 /// Acquires a seat and then visits each matching object.
-pub(crate) async fn visit_throttled(exchange: &Exchange<'_>, path: &ResourcePath, options: &ListOptions, visitor: Visitor<'_>) -> ApiResult<ScanResult> {
-    let (storage, kind, namespace) = (&exchange.state.storage, path.kind, path.namespace.as_deref());
+pub(crate) async fn visit_throttled(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    options: &ListOptions,
+    visitor: Visitor<'_>,
+) -> ApiResult<ScanResult> {
+    let (storage, kind, namespace) =
+        (&exchange.state.storage, path.kind, path.namespace.as_deref());
     // Wait for a future revision before taking a seat.
     let revision = resolve_revision(storage, options).await?;
     let scan_bytes = match single_name(kind, namespace, options, revision) {

@@ -22,8 +22,9 @@ use std::sync::{Arc, OnceLock};
 
 use self::{non_resource::discovery::Documents, subresources::node_client::NodeAgents};
 use crate::{
-    authn::Authenticator, authz::Authorizer, cluster_info::ClusterInfo, flow_control::Throttle, metrics::Metrics, random::Identifiers,
-    registry::Registry, request::RequestInfo, storage::Storage,
+    authn::Authenticator, authz::Authorizer, cluster_info::ClusterInfo, flow_control::Throttle,
+    metrics::Metrics, random::Identifiers, registry::Registry, request::RequestInfo,
+    storage::Storage,
 };
 
 /// Renders the metrics of other components of this process in the Prometheus text format.

@@ -24,7 +24,7 @@ use crate::{
         response::ApiResponse,
     },
     error::{ApiError, ApiResult},
-    registry::update::{self, MAX_WRITE_RETRIES, DesiredState, WriteRequest},
+    registry::update::{self, DesiredState, MAX_WRITE_RETRIES, WriteRequest},
     request::{path::ResourcePath, subresource::Part},
 };
 
@@ -46,7 +46,13 @@ fn patch_type(media_type: &str) -> Option<PatchType> {
     }
 }
 
-pub(crate) async fn patch(exchange: &Exchange<'_>, path: &ResourcePath, name: &str, part: Part, content: Body) -> ApiResult<ApiResponse> {
+pub(crate) async fn patch(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    name: &str,
+    part: Part,
+    content: Body,
+) -> ApiResult<ApiResponse> {
     let kind = path.kind;
     let media_type = body::media_type(&exchange.request.headers);
     let mode = if media_type == APPLY { Mode::Apply } else { Mode::Other };
@@ -56,7 +62,14 @@ pub(crate) async fn patch(exchange: &Exchange<'_>, path: &ResourcePath, name: &s
     }
     let options = write_options::parse_patch(&exchange.request.query, mode)?;
     let bytes = exchange.throttle.read_body(content).await?;
-    let write = WriteRequest { kind, namespace: path.namespace.as_deref(), name, part, dry_run: options.dry_run, caller: &exchange.request.caller };
+    let write = WriteRequest {
+        kind,
+        namespace: path.namespace.as_deref(),
+        name,
+        part,
+        dry_run: options.dry_run,
+        caller: &exchange.request.caller,
+    };
     let Some(patch_type) = patch_type(&media_type) else {
         return apply(exchange, &write, &options, representation, &bytes).await;
     };
@@ -64,25 +77,46 @@ pub(crate) async fn patch(exchange: &Exchange<'_>, path: &ResourcePath, name: &s
     if patch_type == PatchType::StrategicMerge {
         decode::normalize_integers(&mut value);
     }
-    let (object, warnings) = update::write(&exchange.state.registry, &write, Some(&options.manager(&exchange.request.headers)), |old| {
-        let (affected, rest) = split(old, patch_type, &value);
-        let patched = patch::apply(kind.definition, affected, patch_type, value.clone()).map_err(ApiError::from)?;
+    let (object, warnings) = update::write(
+        &exchange.state.registry,
+        &write,
+        Some(&options.manager(&exchange.request.headers)),
+        |old| {
+            let (affected, rest) = split(old, patch_type, &value);
+            let patched = patch::apply(kind.definition, affected, patch_type, value.clone())
+                .map_err(ApiError::from)?;
 
-        let mut decoded =
-            decode::object(kind, patched, duplicates.clone(), options.validation).map_err(|status| invalid_patch(kind, &value, status))?;
-        join(old, &mut decoded.object, rest);
-        Ok(DesiredState { object: decoded.object, warnings: decoded.warnings, applied: None })
-    })
+            let mut decoded = decode::object(kind, patched, duplicates.clone(), options.validation)
+                .map_err(|status| invalid_patch(kind, &value, status))?;
+            join(old, &mut decoded.object, rest);
+            Ok(DesiredState { object: decoded.object, warnings: decoded.warnings, applied: None })
+        },
+    )
     .await?;
-    let body = render::convert_stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
+    let body = render::convert_stored(
+        &exchange.state.storage.clock,
+        kind,
+        &object,
+        representation,
+        &exchange.request.query,
+    )?;
     Ok(ApiResponse::ok(body).with_warnings(warnings))
 }
 
 /// Converts a failure to decode the patched object into 422. The same error in a POST or PUT body
 /// is 400.
 fn invalid_patch(kind: &Kind, patch: &Value, status: Status) -> Status {
-    let Some((_, reason)) = status.message.split_once(&format!(" cannot be handled as a {}: ", kind.kind)) else { return status };
-    Status::invalid_for_kind("", "", "", vec![FieldError::invalid("patch", patch.to_string(), reason)])
+    let Some((_, reason)) =
+        status.message.split_once(&format!(" cannot be handled as a {}: ", kind.kind))
+    else {
+        return status;
+    };
+    Status::invalid_for_kind(
+        "",
+        "",
+        "",
+        vec![FieldError::invalid("patch", patch.to_string(), reason)],
+    )
 }
 
 /// Splits `old` into the top-level fields that the patch can affect and the names of the rest.
@@ -90,13 +124,23 @@ fn invalid_patch(kind: &Kind, patch: &Value, status: Status) -> Status {
 /// Patching and decoding a Pod's spec for a status change would double the cost of the write. JSON
 /// Patches and patches with top-level directives get the whole object.
 fn split<'a>(old: &'a Value, patch_type: PatchType, patch: &Value) -> (Value, Vec<&'a str>) {
-    let (Some(fields), Some(patch)) = (old.as_object(), patch.as_object()) else { return (old.clone(), Vec::new()) };
+    let (Some(fields), Some(patch)) = (old.as_object(), patch.as_object()) else {
+        return (old.clone(), Vec::new());
+    };
     if patch_type == PatchType::Json || patch.keys().any(|name| name.starts_with('$')) {
         return (old.clone(), Vec::new());
     }
-    let is_affected = |name: &str| matches!(name, "apiVersion" | "kind" | "metadata") || patch.contains_key(name);
-    let part = fields.iter().filter(|(name, _)| is_affected(name)).map(|(name, value)| (name.clone(), value.clone())).collect();
-    (Value::Object(part), fields.keys().map(|name| name.as_str()).filter(|name| !is_affected(name)).collect())
+    let is_affected =
+        |name: &str| matches!(name, "apiVersion" | "kind" | "metadata") || patch.contains_key(name);
+    let part = fields
+        .iter()
+        .filter(|(name, _)| is_affected(name))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
+    (
+        Value::Object(part),
+        fields.keys().map(|name| name.as_str()).filter(|name| !is_affected(name)).collect(),
+    )
 }
 
 /// Restores the fields that `split` left out.
@@ -122,23 +166,47 @@ async fn apply(
             let author = write.author(&manager, &time);
             let applied = managed_fields::apply(kind, Some(old), &config, &author, options.force)?;
             // The name, UID and resource version are checked as for any other update.
-            Ok(DesiredState { object: applied.object.clone(), warnings: Vec::new(), applied: Some(applied) })
+            Ok(DesiredState {
+                object: applied.object.clone(),
+                warnings: Vec::new(),
+                applied: Some(applied),
+            })
         })
         .await;
         let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
         if !missing || write.part != Part::Main {
             let (object, warnings) = result?;
-            let body = render::convert_stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
-            return Ok(ApiResponse::ok(body).with_warnings(config_warnings).with_warnings(warnings));
+            let body = render::convert_stored(
+                &exchange.state.storage.clock,
+                kind,
+                &object,
+                representation,
+                &exchange.request.query,
+            )?;
+            return Ok(ApiResponse::ok(body)
+                .with_warnings(config_warnings)
+                .with_warnings(warnings));
         }
         if !meta::uid(&config).is_empty() {
-            let reason = format!("uid mismatch: the provided object specified uid {}, and no existing object was found", meta::uid(&config));
+            let reason = format!(
+                "uid mismatch: the provided object specified uid {}, and no existing object was \
+                 found",
+                meta::uid(&config)
+            );
             return Err(Status::conflict(kind, write.name, &reason).into());
         }
         match create::create_on_apply(exchange, write, &config, options).await {
             Ok((object, warnings)) => {
-                let body = render::convert_stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
-                return Ok(ApiResponse::created(body).with_warnings(config_warnings).with_warnings(warnings));
+                let body = render::convert_stored(
+                    &exchange.state.storage.clock,
+                    kind,
+                    &object,
+                    representation,
+                    &exchange.request.query,
+                )?;
+                return Ok(ApiResponse::created(body)
+                    .with_warnings(config_warnings)
+                    .with_warnings(warnings));
             }
             // A concurrent request created the object, so retry as an update.
             Err(ApiError::Status(status)) if status.reason == "AlreadyExists" => {}
@@ -150,7 +218,11 @@ async fn apply(
 
 /// Decodes an apply body and returns it with any warnings. Unlike in other writes, unknown fields
 /// are always an error.
-fn decode_apply_config(write: &WriteRequest<'_>, options: &WriteOptions, bytes: &[u8]) -> ApiResult<(Value, Vec<String>)> {
+fn decode_apply_config(
+    write: &WriteRequest<'_>,
+    options: &WriteOptions,
+    bytes: &[u8],
+) -> ApiResult<(Value, Vec<String>)> {
     let kind: &Kind = write.kind;
     // kubectl sends JSON with the YAML content type.
     let (mut value, duplicates) = match decode::parse_json(bytes) {
@@ -158,10 +230,14 @@ fn decode_apply_config(write: &WriteRequest<'_>, options: &WriteOptions, bytes: 
         Err(_) => body::parse_yaml_body(bytes)?,
     };
     decode::normalize_integers(&mut value);
-    let (version, kind_name) = (value["apiVersion"].as_str().unwrap_or(""), value["kind"].as_str().unwrap_or(""));
+    let (version, kind_name) =
+        (value["apiVersion"].as_str().unwrap_or(""), value["kind"].as_str().unwrap_or(""));
     if version.is_empty() || kind_name.is_empty() {
         let slash = if version.contains('/') { "" } else { "/" };
-        return Err(Status::bad_request(format!("invalid object type: {slash}{version}, Kind={kind_name}")).into());
+        return Err(Status::bad_request(format!(
+            "invalid object type: {slash}{version}, Kind={kind_name}"
+        ))
+        .into());
     }
     if value["metadata"]["managedFields"].as_array().is_some_and(|list| !list.is_empty()) {
         return Err(Status::bad_request("metadata.managedFields must be nil").into());
@@ -176,7 +252,11 @@ fn decode_apply_config(write: &WriteRequest<'_>, options: &WriteOptions, bytes: 
     }
     let decoded = decode::configuration(kind, value, duplicates, options.validation)?;
     if options.validation != FieldValidation::Strict && !decoded.unknown.is_empty() {
-        let errors: Vec<String> = decoded.unknown.iter().map(|path| format!(".{path}: field not declared in schema")).collect();
+        let errors: Vec<String> = decoded
+            .unknown
+            .iter()
+            .map(|path| format!(".{path}: field not declared in schema"))
+            .collect();
         return Err(managed_fields::typed_patch_error(kind, &decoded.object, &errors).into());
     }
     Ok((decoded.object, decoded.warnings))
@@ -190,7 +270,13 @@ mod tests {
 
     #[test]
     fn split_and_join_preserve_unpatched_fields() {
-        let old = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"a": 1}, "status": {"phase": "Pending"}});
+        let old = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "p"},
+            "spec": {"a": 1},
+            "status": {"phase": "Pending"},
+        });
         // (patch type, patch, number of affected fields)
         let rows = [
             (PatchType::StrategicMerge, json!({"status": {"phase": "Running"}}), 4),

@@ -23,7 +23,11 @@ use crate::{
     storage::capacity,
 };
 
-pub(crate) async fn route(exchange: &Exchange<'_>, route: &Route, body: Body) -> ApiResult<Response<Body>> {
+pub(crate) async fn route(
+    exchange: &Exchange<'_>,
+    route: &Route,
+    body: Body,
+) -> ApiResult<Response<Body>> {
     let Route { method, uri, target, verb } = route;
     let (path, verb) = (uri.path(), *verb);
     if let Some(resource) = route.proxy_target() {
@@ -36,7 +40,9 @@ pub(crate) async fn route(exchange: &Exchange<'_>, route: &Route, body: Body) ->
             if verb != Verb::Create {
                 return Err(method_not_allowed(verb, resource.plural));
             }
-            return Ok(reviews::create(exchange, resource, namespace.as_deref(), body).await?.into_response(&exchange.request.headers));
+            return Ok(reviews::create(exchange, resource, namespace.as_deref(), body)
+                .await?
+                .into_response(&exchange.request.headers));
         }
         Target::Unknown => return Err(discovery::path_not_found(path)),
         _ if verb != Verb::Get => return Err(method_not_allowed(verb, path)),
@@ -50,7 +56,13 @@ pub(crate) async fn route(exchange: &Exchange<'_>, route: &Route, body: Body) ->
         Target::Root => Ok(response::json(StatusCode::OK, &discovery::paths())),
         Target::Version => Ok(response::json(StatusCode::OK, &version::document())),
         Target::Health { endpoint, check } => {
-            health::handle(endpoint, check.as_deref(), &exchange.request.query, exchange.state.storage.store.as_ref()).await
+            health::handle(
+                endpoint,
+                check.as_deref(),
+                &exchange.request.query,
+                exchange.state.storage.store.as_ref(),
+            )
+            .await
         }
         Target::Metrics => {
             let revision = exchange.state.storage.store.revision().await.ok();
@@ -60,7 +72,11 @@ pub(crate) async fn route(exchange: &Exchange<'_>, route: &Route, body: Body) ->
             if let Some(render_extra) = exchange.state.extra_metrics.get() {
                 text.push_str(&render_extra());
             }
-            Ok(response::with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text.into()))
+            Ok(response::with_type(
+                StatusCode::OK,
+                "text/plain; version=0.0.4; charset=utf-8",
+                text.into(),
+            ))
         }
         Target::CoreVersions => exchange.state.documents.core(headers),
         Target::Groups => exchange.state.documents.groups(headers),
@@ -71,42 +87,67 @@ pub(crate) async fn route(exchange: &Exchange<'_>, route: &Route, body: Body) ->
         Target::OpenApiV3(document) => openapi::v3(document, headers, &exchange.request.query),
         Target::OpenIdConfiguration => Ok(openid::configuration(&exchange.state.cluster.advertise)),
         Target::OpenIdKeys => Ok(openid::keys(&exchange.state.authenticator.token_key)),
-        Target::Resource(_) | Target::CreateOnly { .. } | Target::Unknown => Err(ApiError::PageNotFound),
+        Target::Resource(_) | Target::CreateOnly { .. } | Target::Unknown => {
+            Err(ApiError::PageNotFound)
+        }
     }
 }
 
 fn method_not_allowed(verb: Verb, target: &str) -> ApiError {
-    Status::failure(405, "MethodNotAllowed", format!("{} is not supported on {target:?}", verb.name())).into()
+    Status::failure(
+        405,
+        "MethodNotAllowed",
+        format!("{} is not supported on {target:?}", verb.name()),
+    )
+    .into()
 }
 
 /// Handles a write to a kind that never has objects. Only requests that would create one are 405.
 /// The others behave as for any absent object: clients that clean up, such as `helm uninstall`,
 /// tolerate no error but 404.
-async fn write_empty_kind(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> ApiResult<Response<Body>> {
+async fn write_empty_kind(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    verb: Verb,
+    body: Body,
+) -> ApiResult<Response<Body>> {
     let status = match (verb, path.name.as_deref()) {
-        (Verb::DeleteCollection, _) => return delete::delete_collection(exchange, path, body).await,
+        (Verb::DeleteCollection, _) => {
+            return delete::delete_collection(exchange, path, body).await;
+        }
         (Verb::Patch, Some(_)) if body::media_type(&exchange.request.headers) == patch::APPLY => {
             Status::method_not_allowed("create", path.kind)
         }
-        (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => Status::not_found(path.kind, name),
+        (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => {
+            Status::not_found(path.kind, name)
+        }
         _ => Status::method_not_allowed(verb.name(), path.kind),
     };
     Err(status.into())
 }
 
-async fn route_resource(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> ApiResult<Response<Body>> {
+async fn route_resource(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    verb: Verb,
+    body: Body,
+) -> ApiResult<Response<Body>> {
     let kind = path.kind;
     let not_allowed = || Err(Status::method_not_allowed(verb.name(), kind).into());
     if path.subresource.is_none() && !kind.verbs.contains(&verb.name()) {
-        return if kind.is_always_empty() { write_empty_kind(exchange, path, verb, body).await } else { not_allowed() };
+        return if kind.is_always_empty() {
+            write_empty_kind(exchange, path, verb, body).await
+        } else {
+            not_allowed()
+        };
     }
     let Some(name) = path.name.as_deref() else {
         return match verb {
             Verb::Watch => watch::watch(exchange, path).await,
             Verb::List => list::list(exchange, path).await,
-            Verb::Create => {
-                Ok(create::create(exchange, kind, path.namespace.as_deref(), body).await?.into_response(&exchange.request.headers))
-            }
+            Verb::Create => Ok(create::create(exchange, kind, path.namespace.as_deref(), body)
+                .await?
+                .into_response(&exchange.request.headers)),
             Verb::DeleteCollection => delete::delete_collection(exchange, path, body).await,
             _ => not_allowed(),
         };
@@ -116,28 +157,44 @@ async fn route_resource(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb
     }
     let response = match path.subresource.as_deref() {
         Some("log") if verb == Verb::Get => {
-            return log::log(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name).await;
+            return log::log(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name)
+                .await;
         }
-        Some(subresource @ ("attach" | "exec" | "portforward")) if matches!(verb, Verb::Get | Verb::Create) => {
+        Some(subresource @ ("attach" | "exec" | "portforward"))
+            if matches!(verb, Verb::Get | Verb::Create) =>
+        {
             let namespace = path.namespace.as_deref().unwrap_or_default();
             return streams::connect(exchange, kind, namespace, name, subresource).await;
         }
         Some("binding") if verb == Verb::Create => {
-            binding::bind(exchange, path.namespace.as_deref().unwrap_or_default(), Some(name), body).await?
+            binding::bind(exchange, path.namespace.as_deref().unwrap_or_default(), Some(name), body)
+                .await?
         }
         Some("eviction") if verb == Verb::Create => {
-            eviction::evict(exchange, path.namespace.as_deref().unwrap_or_default(), name, body).await?
+            eviction::evict(exchange, path.namespace.as_deref().unwrap_or_default(), name, body)
+                .await?
         }
         Some("token") if verb == Verb::Create => {
-            token_request::create(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name, body).await?
+            token_request::create(
+                exchange,
+                kind,
+                path.namespace.as_deref().unwrap_or_default(),
+                name,
+                body,
+            )
+            .await?
         }
         subresource => {
             let Some(part) = Part::from_subresource(subresource) else { return not_allowed() };
             match verb {
                 Verb::Get if part != Part::Finalize => get::get(exchange, path, name).await?,
                 Verb::Update => update::put(exchange, path, name, part, body).await?,
-                Verb::Patch if part != Part::Finalize => patch::patch(exchange, path, name, part, body).await?,
-                Verb::Delete if part == Part::Main => delete::delete(exchange, path, name, body).await?,
+                Verb::Patch if part != Part::Finalize => {
+                    patch::patch(exchange, path, name, part, body).await?
+                }
+                Verb::Delete if part == Part::Main => {
+                    delete::delete(exchange, path, name, body).await?
+                }
                 _ => return not_allowed(),
             }
         }

@@ -16,14 +16,27 @@ use crate::{
     request::{path::ResourcePath, subresource::Part},
 };
 
-pub(crate) async fn put(exchange: &Exchange<'_>, path: &ResourcePath, name: &str, part: Part, content: Body) -> ApiResult<ApiResponse> {
+pub(crate) async fn put(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    name: &str,
+    part: Part,
+    content: Body,
+) -> ApiResult<ApiResponse> {
     let kind = path.kind;
     let options = write_options::parse(&exchange.request.query, "UpdateOptions")?;
     let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
     let decoded = decode::object(kind, value, duplicates, options.validation)?;
-    let write = WriteRequest { kind, namespace: path.namespace.as_deref(), name, part, dry_run: options.dry_run, caller: &exchange.request.caller };
+    let write = WriteRequest {
+        kind,
+        namespace: path.namespace.as_deref(),
+        name,
+        part,
+        dry_run: options.dry_run,
+        caller: &exchange.request.caller,
+    };
     let desired = decoded.object;
     let manager = options.manager(&exchange.request.headers);
     let result = update::write(&exchange.state.registry, &write, Some(&manager), |_| {
@@ -37,8 +50,18 @@ pub(crate) async fn put(exchange: &Exchange<'_>, path: &ResourcePath, name: &str
         // A client that read the object before its deletion must not recreate it.
         check_uid(kind, name, meta::uid(&desired), "")?;
     }
-    let (object, warnings) = if created { create::create_on_update(exchange, &write, desired, &manager).await? } else { result? };
-    let body = render::convert_stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
+    let (object, warnings) = if created {
+        create::create_on_update(exchange, &write, desired, &manager).await?
+    } else {
+        result?
+    };
+    let body = render::convert_stored(
+        &exchange.state.storage.clock,
+        kind,
+        &object,
+        representation,
+        &exchange.request.query,
+    )?;
     let response = if created { ApiResponse::created(body) } else { ApiResponse::ok(body) };
     Ok(response.with_warnings(decoded.warnings).with_warnings(warnings))
 }

@@ -44,7 +44,10 @@ struct WatchStart {
     initial: VecDeque<Bytes>,
 }
 
-pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiResult<Response<Body>> {
+pub(crate) async fn watch(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+) -> ApiResult<Response<Body>> {
     let kind = path.kind;
     let representation = negotiation::representation(&exchange.request.headers, Shape::Watch)?;
     let include = render::parse_include(representation, &exchange.request.query)?;
@@ -52,13 +55,23 @@ pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiRe
     if let Some(name) = &path.name {
         options.fields.require_name(name);
     }
-    let encoding = negotiation::encoding_for_kind(&exchange.request.headers, representation.kind().unwrap_or(kind.kind));
-    let mut writer = EventWriter::new(exchange.state.storage.clone(), kind, (representation, encoding), include, options.clone());
+    let encoding = negotiation::encoding_for_kind(
+        &exchange.request.headers,
+        representation.kind().unwrap_or(kind.kind),
+    );
+    let mut writer = EventWriter::new(
+        exchange.state.storage.clone(),
+        kind,
+        (representation, encoding),
+        include,
+        options.clone(),
+    );
     let prefix = keys::collection(kind, path.namespace.as_deref());
     let pacing = exchange.throttle.open_watch()?.map(PacedWatch::new);
     let start = resolve_start(exchange, path, &options, &mut writer).await?;
-    let seconds =
-        options.timeout_seconds.unwrap_or_else(|| exchange.state.identifiers.between(DEFAULT_WATCH_SECONDS.0, DEFAULT_WATCH_SECONDS.1));
+    let seconds = options.timeout_seconds.unwrap_or_else(|| {
+        exchange.state.identifiers.between(DEFAULT_WATCH_SECONDS.0, DEFAULT_WATCH_SECONDS.1)
+    });
     let stream_options = StreamOptions {
         timeout: Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)),
         bookmarks: options.bookmarks,
@@ -66,8 +79,11 @@ pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiRe
         pacing: pacing,
         stop: exchange.request.stop.clone(),
     };
-    let events = Events::subscribe(writer, prefix, start.after, start.initial, stream_options).await?;
-    let chunks = stream::unfold(events, |mut events| async move { Some((yield_if_full(events.next().await?).await, events)) });
+    let events =
+        Events::subscribe(writer, prefix, start.after, start.initial, stream_options).await?;
+    let chunks = stream::unfold(events, |mut events| async move {
+        Some((yield_if_full(events.next().await?).await, events))
+    });
     match (negotiate_watch(&exchange.request.headers), exchange.request.upgrade.clone()) {
         (Err(rejection), _) => return Ok(streams::rejection_response(rejection)),
         (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => {
@@ -76,12 +92,15 @@ pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiRe
             let chunks = chunks.inspect(move |_| {
                 let _permit = &stream;
             });
-            return Ok(websocket::accept(exchange, head, upgrade, |socket| send_lines(socket, chunks)));
+            return Ok(websocket::accept(exchange, head, upgrade, |socket| {
+                send_lines(socket, chunks)
+            }));
         }
         // Fall back to plain HTTP if the connection cannot be upgraded.
         _ => {}
     }
-    let mut response = Response::new(Body::from_stream(chunks.map(Ok::<Bytes, std::convert::Infallible>)));
+    let mut response =
+        Response::new(Body::from_stream(chunks.map(Ok::<Bytes, std::convert::Infallible>)));
     let content_type = match encoding {
         Encoding::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         Encoding::Json | Encoding::Yaml => "application/json",
@@ -90,7 +109,12 @@ pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiRe
     Ok(response)
 }
 
-async fn resolve_start(exchange: &Exchange<'_>, path: &ResourcePath, options: &ListOptions, writer: &mut EventWriter) -> ApiResult<WatchStart> {
+async fn resolve_start(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    options: &ListOptions,
+    writer: &mut EventWriter,
+) -> ApiResult<WatchStart> {
     let requested = options.revision.unwrap_or(0);
     let replay = match options.send_initial_events {
         Some(true) => true,
@@ -98,14 +122,25 @@ async fn resolve_start(exchange: &Exchange<'_>, path: &ResourcePath, options: &L
         None => requested == 0,
     };
     if !replay {
-        let after = if requested == 0 { exchange.state.storage.store.revision().await? } else { requested };
+        let after =
+            if requested == 0 { exchange.state.storage.store.revision().await? } else { requested };
         return Ok(WatchStart { after, initial: VecDeque::new() });
     }
-    let unpaged = ListOptions { limit: 0, version_match: Some(VersionMatch::NotOlderThan), ..options.clone() };
+    let unpaged = ListOptions {
+        limit: 0,
+        version_match: Some(VersionMatch::NotOlderThan),
+        ..options.clone()
+    };
     let mut initial = ChunkWriter::default();
-    let list_meta = list::visit_throttled(exchange, path, &unpaged, &mut |item| initial.write(|out| writer.write_added(item, out))).await?;
+    let list_meta = list::visit_throttled(exchange, path, &unpaged, &mut |item| {
+        initial.write(|out| writer.write_added(item, out))
+    })
+    .await?;
     if options.send_initial_events == Some(true) && options.bookmarks {
         initial.write(|out| out.extend(writer.bookmark(list_meta.revision, true)));
     }
-    Ok(WatchStart { after: list_meta.revision, initial: exchange.throttle.track_chunks(initial.finish()).collect() })
+    Ok(WatchStart {
+        after: list_meta.revision,
+        initial: exchange.throttle.track_chunks(initial.finish()).collect(),
+    })
 }

@@ -38,7 +38,14 @@ impl WriteOptions {
             return self.manager.clone();
         }
         let text = headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or("");
-        let name: String = text.split('/').next().unwrap_or("").chars().filter(|c| !c.is_control()).take(MAX_FIELD_MANAGER).collect();
+        let name: String = text
+            .split('/')
+            .next()
+            .unwrap_or("")
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(MAX_FIELD_MANAGER)
+            .collect();
         if name.is_empty() { "unknown".to_owned() } else { name }
     }
 }
@@ -66,8 +73,13 @@ fn parse_with_mode(query: &Query, kind: &str, mode: Mode) -> ApiResult<WriteOpti
     if manager.len() > MAX_FIELD_MANAGER {
         errors.push(FieldError::too_long("fieldManager", MAX_FIELD_MANAGER));
     }
-    for (position, character) in manager.char_indices().take(MAX_FIELD_MANAGER).filter(|(_, character)| character.is_control()) {
-        let detail = format!("invalid character U+{:04X} (at position {position})", u32::from(character));
+    for (position, character) in manager
+        .char_indices()
+        .take(MAX_FIELD_MANAGER)
+        .filter(|(_, character)| character.is_control())
+    {
+        let detail =
+            format!("invalid character U+{:04X} (at position {position})", u32::from(character));
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
     let dry_run = parse_dry_run(&query.all("dryRun").collect::<Vec<_>>(), &mut errors);
@@ -76,14 +88,23 @@ fn parse_with_mode(query: &Query, kind: &str, mode: Mode) -> ApiResult<WriteOpti
         Some("Strict") => FieldValidation::Strict,
         Some("Ignore") => FieldValidation::Ignore,
         Some(other) => {
-            errors.push(FieldError::not_supported("fieldValidation", other, &["", "Ignore", "Strict", "Warn"]));
+            errors.push(FieldError::not_supported(
+                "fieldValidation",
+                other,
+                &["", "Ignore", "Strict", "Warn"],
+            ));
             FieldValidation::Warn
         }
     };
     if !errors.is_empty() {
         return Err(Status::invalid_options(kind, errors).into());
     }
-    Ok(WriteOptions { dry_run, validation, force: force.unwrap_or(false), manager: manager.to_owned() })
+    Ok(WriteOptions {
+        dry_run,
+        validation,
+        force: force.unwrap_or(false),
+        manager: manager.to_owned(),
+    })
 }
 
 /// Returns whether a dry run is requested. Any value other than `All` adds an error.

@@ -8,7 +8,9 @@ use super::{Error, error::invalid, pem};
 
 /// Returns every certificate of `bundle`, skipping PEM blocks of other types.
 pub(super) fn parse(bundle: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    CertificateDer::pem_slice_iter(bundle.as_bytes()).collect::<Result<_, _>>().map_err(invalid("CA bundle"))
+    CertificateDer::pem_slice_iter(bundle.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(invalid("CA bundle"))
 }
 
 /// Re-encodes `bundle` with the certificate of `key_pem` first.
@@ -18,8 +20,11 @@ pub(super) fn normalize(bundle: &str, key_pem: &str) -> Result<String, Error> {
     let key = KeyPair::from_pem(key_pem).map_err(invalid("the CA's private key"))?;
     let mut certificates = parse(bundle)?;
     let signer = certificates.iter().position(|der| {
-        parse_x509_certificate(der).is_ok_and(|(_, certificate)| *certificate.public_key().subject_public_key.data == *key.public_key_raw())
+        parse_x509_certificate(der).is_ok_and(|(_, certificate)| {
+            *certificate.public_key().subject_public_key.data == *key.public_key_raw()
+        })
     });
-    certificates.swap(0, signer.ok_or("no certificate matches ca.key").map_err(invalid("CA bundle"))?);
+    certificates
+        .swap(0, signer.ok_or("no certificate matches ca.key").map_err(invalid("CA bundle"))?);
     Ok(certificates.iter().map(|der| pem("CERTIFICATE", der)).collect())
 }

@@ -1,7 +1,11 @@
 //! PKI errors. Messages are a single line, suggest a fix where possible and never include key
 //! material.
 
-use std::{fmt::Display, io, path::Path, path::PathBuf};
+use std::{
+    fmt::Display,
+    io,
+    path::{Path, PathBuf},
+};
 
 use piecework_store::Error as StoreError;
 

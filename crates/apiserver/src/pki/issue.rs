@@ -6,8 +6,8 @@ use pkcs8::{
     der::{Decode, Encode},
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use sec1::{EcParameters, EcPrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -33,7 +33,11 @@ pub(super) fn generate_ca(name: &str, now: Timestamp) -> Result<(String, String)
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+        KeyUsagePurpose::DigitalSignature,
+    ];
     let certificate = params.self_signed(&key).map_err(invalid("CA certificate"))?;
     Ok((certificate.pem(), key.serialize_pem()))
 }
@@ -55,7 +59,8 @@ pub(super) fn client_params(user: &str, now: Timestamp) -> Result<CertificatePar
 
 /// Returns server certificate parameters for the host names and addresses in `names`.
 pub(super) fn server_params(names: &[String], now: Timestamp) -> Result<CertificateParams, Error> {
-    let mut params = CertificateParams::new(names.to_vec()).map_err(invalid(format!("server certificate for {}", names.join(", "))))?;
+    let mut params = CertificateParams::new(names.to_vec())
+        .map_err(invalid(format!("server certificate for {}", names.join(", "))))?;
     set_leaf_validity(&mut params, now);
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "piecework");
@@ -65,7 +70,10 @@ pub(super) fn server_params(names: &[String], now: Timestamp) -> Result<Certific
 }
 
 /// Generates a key and signs a certificate for it. Returns (certificate PEM, key PEM).
-pub(super) fn sign(params: &CertificateParams, issuer: &Issuer<'_, KeyPair>) -> Result<(String, String), Error> {
+pub(super) fn sign(
+    params: &CertificateParams,
+    issuer: &Issuer<'_, KeyPair>,
+) -> Result<(String, String), Error> {
     let key = generate_key()?;
     let certificate = params.signed_by(&key, issuer).map_err(invalid("certificate"))?;
     Ok((certificate.pem(), encode_sec1(&key).map_err(invalid("private key"))?))
@@ -95,7 +103,11 @@ fn set_leaf_validity(params: &mut CertificateParams, now: Timestamp) {
 fn set_validity(params: &mut CertificateParams, not_before: Timestamp, not_after: Timestamp) {
     let date = |instant: Timestamp| {
         let day = instant.to_zoned(TimeZone::UTC).date();
-        rcgen::date_time_ymd(i32::from(day.year()), day.month().unsigned_abs(), day.day().unsigned_abs())
+        rcgen::date_time_ymd(
+            i32::from(day.year()),
+            day.month().unsigned_abs(),
+            day.day().unsigned_abs(),
+        )
     };
     params.not_before = date(not_before);
     params.not_after = date(not_after);
@@ -113,7 +125,10 @@ impl ValidityPeriod {
     pub(super) fn from_certificate(der: &[u8]) -> Result<Self, Error> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(invalid("certificate"))?;
         let validity = certificate.validity();
-        Ok(ValidityPeriod { not_before: validity.not_before.timestamp(), not_after: validity.not_after.timestamp() })
+        Ok(ValidityPeriod {
+            not_before: validity.not_before.timestamp(),
+            not_after: validity.not_after.timestamp(),
+        })
     }
 
     /// Returns whether fewer than `RENEWAL_DAYS` remain.
@@ -131,18 +146,21 @@ impl ValidityPeriod {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use rustls::{
         crypto::ring::sign::any_supported_type,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
         sign::CertifiedKey,
     };
 
+    use super::*;
+
     #[test]
     fn key_matches_certificate() {
         let (certificate, key) = generate_ca("ca", Timestamp::UNIX_EPOCH).unwrap();
-        let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&key).unwrap()).unwrap();
-        let (certificate, key) = sign(&client_params("me", Timestamp::UNIX_EPOCH).unwrap(), &issuer).unwrap();
+        let issuer =
+            Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&key).unwrap()).unwrap();
+        let (certificate, key) =
+            sign(&client_params("me", Timestamp::UNIX_EPOCH).unwrap(), &issuer).unwrap();
         let der = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         assert!(matches!(der, PrivateKeyDer::Sec1(_)));
         let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()];
@@ -154,7 +172,10 @@ mod tests {
         let now = CA_NOT_BEFORE + days(2500);
         for created_at in [Timestamp::UNIX_EPOCH, now, now + days(3000)] {
             let (certificate, _) = generate_ca("ca", created_at).unwrap();
-            let period = ValidityPeriod::from_certificate(&CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
+            let period = ValidityPeriod::from_certificate(
+                &CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap(),
+            )
+            .unwrap();
             assert!(!period.needs_renewal(now), "created at {created_at}");
         }
     }

@@ -25,19 +25,31 @@ impl Pki {
     }
 
     /// Like `kubeconfig`, but also returns the certificate's validity.
-    fn kubeconfig_at(&self, server: &str, user: &str, groups: &[&str], now: Timestamp) -> Result<(String, ValidityPeriod), Error> {
+    fn kubeconfig_at(
+        &self,
+        server: &str,
+        user: &str,
+        groups: &[&str],
+        now: Timestamp,
+    ) -> Result<(String, ValidityPeriod), Error> {
         let (certificate, key) = self.sign_client(user, groups, now)?;
         let period = ValidityPeriod::from_certificate(&certificate_der(&certificate)?)?;
-        let server = if server.starts_with("https://") { server.to_owned() } else { format!("https://{server}") };
+        let server = if server.starts_with("https://") {
+            server.to_owned()
+        } else {
+            format!("https://{server}")
+        };
         let encode = |pem: &str| STANDARD.encode(pem);
         // JSON strings are valid YAML, so JSON escaping is enough.
         let quote = |text: &str| piecework_json::Value::from(text).to_string();
         let (server, user) = (quote(&server), quote(user));
         let (ca, certificate, key) = (encode(&self.ca_pem), encode(&certificate), encode(&key));
         let text = format!(
-            "apiVersion: v1\nkind: Config\nclusters:\n- name: piecework\n  cluster:\n    server: {server}\n    certificate-authority-data: {ca}\n\
-             users:\n- name: {user}\n  user:\n    client-certificate-data: {certificate}\n    client-key-data: {key}\n\
-             contexts:\n- name: piecework\n  context:\n    cluster: piecework\n    user: {user}\n    namespace: default\ncurrent-context: piecework\n"
+            "apiVersion: v1\nkind: Config\nclusters:\n- name: piecework\n  cluster:\n    \
+             server: {server}\n    certificate-authority-data: {ca}\nusers:\n- name: {user}\n  \
+             user:\n    client-certificate-data: {certificate}\n    client-key-data: {key}\n\
+             contexts:\n- name: piecework\n  context:\n    cluster: piecework\n    \
+             user: {user}\n    namespace: default\ncurrent-context: piecework\n"
         );
         Ok((text, period))
     }
@@ -85,8 +97,16 @@ impl KubeconfigFile {
             tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             match self.renew(clock()) {
                 Ok(false) => {}
-                Ok(true) => tracing::info!("renewed the certificate in {}; update any copies of this file", self.path.display()),
-                Err(error) => tracing::error!(%error, "failed to renew the administrator's certificate; retrying"),
+                Ok(true) => tracing::info!(
+                    "renewed the certificate in {}; update any copies of this file",
+                    self.path.display()
+                ),
+                Err(error) => {
+                    tracing::error!(
+                        %error,
+                        "failed to renew the administrator's certificate; retrying"
+                    )
+                }
             }
         }
     }

@@ -15,28 +15,27 @@ mod subject;
 mod tls;
 mod token_key;
 
-pub use error::Error;
-pub use kubeconfig::KubeconfigFile;
-pub(crate) use token_key::ALGORITHM as TOKEN_ALGORITHM;
-pub use token_key::TokenKey;
-
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+pub use error::Error;
+use error::invalid;
 use jiff::Timestamp;
+pub use kubeconfig::KubeconfigFile;
 use rcgen::{CertificateParams, Issuer, KeyPair};
+use renewal::{IssuedCertificate, RenewingCertificate};
 use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::ResolvesServerCert,
 };
 use sha2::{Digest, Sha256};
+use tls::ClientAuth;
+pub(crate) use token_key::ALGORITHM as TOKEN_ALGORITHM;
+pub use token_key::TokenKey;
 
 use crate::clock;
-use error::invalid;
-use renewal::{IssuedCertificate, RenewingCertificate};
-use tls::ClientAuth;
 
 /// Common name of the CA.
 const CA_NAME: &str = "piecework-ca";
@@ -69,8 +68,12 @@ impl Pki {
         let (ca_pem, ca_key_pem) = match files::read(&certificate)? {
             Some(ca_pem) => {
                 let key_path = key.display();
-                let key_pem = files::read(&key)?
-                    .ok_or_else(|| Error::Directory(format!("{key_path} is missing; restore it, or remove {}", directory.display())))?;
+                let key_pem = files::read(&key)?.ok_or_else(|| {
+                    Error::Directory(format!(
+                        "{key_path} is missing; restore it, or remove {}",
+                        directory.display()
+                    ))
+                })?;
                 (ca_pem, key_pem)
             }
             None => {
@@ -91,14 +94,22 @@ impl Pki {
                 (ca_pem, key_pem)
             }
         };
-        let with_hint =
-            |error: Error| Error::Directory(format!("{}: {error}; restore it, or remove {}", certificate.display(), directory.display()));
+        let with_hint = |error: Error| {
+            Error::Directory(format!(
+                "{}: {error}; restore it, or remove {}",
+                certificate.display(),
+                directory.display()
+            ))
+        };
         let ca_pem = bundle::normalize(&ca_pem, &ca_key_pem).map_err(with_hint)?;
         let pki = Pki { ca_pem, directory: directory.clone(), ca_key_pem };
         pki.issuer().map_err(with_hint)?;
-        if issue::ValidityPeriod::from_certificate(&certificate_der(&pki.ca_pem)?)?.expires_soon(clock::now()) {
+        if issue::ValidityPeriod::from_certificate(&certificate_der(&pki.ca_pem)?)?
+            .expires_soon(clock::now())
+        {
             return Err(Error::Directory(format!(
-                "the CA certificate {} has expired or expires soon according to the system clock ({:.0}); if the clock is correct, stop everything that uses the CA and remove {}",
+                "the CA certificate {} has expired or expires soon according to the system clock \
+                 ({:.0}); if the clock is correct, stop everything that uses the CA and remove {}",
                 certificate.display(),
                 clock::now(),
                 pki.directory.display()
@@ -132,7 +143,12 @@ impl Pki {
                 pem
             }
         };
-        let with_hint = |error: Error| format!("{}: {error}; restore it, or remove it to invalidate all tokens", path.display());
+        let with_hint = |error: Error| {
+            format!(
+                "{}: {error}; restore it, or remove it to invalidate all tokens",
+                path.display()
+            )
+        };
         TokenKey::from_pem(&pem).map_err(|error| Error::Directory(with_hint(error)))
     }
 
@@ -142,13 +158,23 @@ impl Pki {
     ///
     /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups.
     #[cfg(test)]
-    pub fn client_certificate(&self, user: &str, groups: &[&str]) -> Result<(String, String), Error> {
+    pub fn client_certificate(
+        &self,
+        user: &str,
+        groups: &[&str],
+    ) -> Result<(String, String), Error> {
         self.sign_client(user, groups, clock::now())
     }
 
-    fn sign_client(&self, user: &str, groups: &[&str], now: Timestamp) -> Result<(String, String), Error> {
+    fn sign_client(
+        &self,
+        user: &str,
+        groups: &[&str],
+        now: Timestamp,
+    ) -> Result<(String, String), Error> {
         let (certificate, key) = self.sign(&issue::client_params(user, now)?)?;
-        let ca_key = KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
+        let ca_key =
+            KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
         let der = subject::replace(&certificate_der(&certificate)?, user, groups, &ca_key)?;
         Ok((pem("CERTIFICATE", &der), key))
     }
@@ -174,7 +200,11 @@ impl Pki {
         self.build_server_config(names, ClientAuth::Required)
     }
 
-    fn build_server_config(&self, names: &[String], client_auth: ClientAuth) -> Result<rustls::ServerConfig, Error> {
+    fn build_server_config(
+        &self,
+        names: &[String],
+        client_auth: ClientAuth,
+    ) -> Result<rustls::ServerConfig, Error> {
         let certificates = self.server_certificates(names)?;
         tls::server(vec![certificate_der(&self.ca_pem)?], certificates, client_auth)
     }
@@ -182,14 +212,17 @@ impl Pki {
     /// Starts with the certificate on disk if it is still valid. Renewals stay in memory; the next
     /// startup issues its own.
     fn server_certificates(&self, names: &[String]) -> Result<Arc<RenewingCertificate>, Error> {
-        let mut all_names: Vec<String> = LOOPBACK_NAMES.iter().map(|name| (*name).to_owned()).collect();
+        let mut all_names: Vec<String> =
+            LOOPBACK_NAMES.iter().map(|name| (*name).to_owned()).collect();
         all_names.extend(names.iter().cloned());
         all_names.sort();
         all_names.dedup();
         let base = self.directory.join(format!("server-{}", self.fingerprint(&all_names)));
         let (certificate, key) = (base.with_extension("crt"), base.with_extension("key"));
         let cached = files::read(&certificate)?.zip(files::read(&key)?);
-        let cached = cached.and_then(|pems| IssuedCertificate::parse(&pems).ok()).filter(|cached| !cached.needs_renewal(clock::now()));
+        let cached = cached
+            .and_then(|pems| IssuedCertificate::parse(&pems).ok())
+            .filter(|cached| !cached.needs_renewal(clock::now()));
         let pki = self.clone();
         let sign = move |now: Timestamp| pki.sign(&issue::server_params(&all_names, now)?);
         let initial = match cached {
@@ -211,12 +244,20 @@ impl Pki {
     ///
     /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups, and
     /// [`Error::Invalid`] if signing fails.
-    pub fn client_config(&self, user: &str, groups: &[&str]) -> Result<rustls::ClientConfig, Error> {
+    pub fn client_config(
+        &self,
+        user: &str,
+        groups: &[&str],
+    ) -> Result<rustls::ClientConfig, Error> {
         let certificates = self.client_certificates(user, groups)?;
         tls::client(certificate_der(&self.ca_pem)?, certificates)
     }
 
-    fn client_certificates(&self, user: &str, groups: &[&str]) -> Result<Arc<RenewingCertificate>, Error> {
+    fn client_certificates(
+        &self,
+        user: &str,
+        groups: &[&str],
+    ) -> Result<Arc<RenewingCertificate>, Error> {
         let (pki, user) = (self.clone(), user.to_owned());
         let groups: Vec<String> = groups.iter().map(|group| (*group).to_owned()).collect();
         let sign = move |now: Timestamp| {
@@ -233,7 +274,10 @@ impl Pki {
     /// # Errors
     ///
     /// Returns [`Error::Invalid`] if `ca_pem` is malformed or contains no certificate.
-    pub fn agent_config_with(ca_pem: &str, certificates: Arc<dyn ResolvesServerCert>) -> Result<rustls::ServerConfig, Error> {
+    pub fn agent_config_with(
+        ca_pem: &str,
+        certificates: Arc<dyn ResolvesServerCert>,
+    ) -> Result<rustls::ServerConfig, Error> {
         tls::server(bundle::parse(ca_pem)?, certificates, ClientAuth::Required)
     }
 

@@ -30,7 +30,8 @@ impl IssuedCertificate {
     pub(super) fn parse((certificate, key): &(String, String)) -> Result<Self, Error> {
         let der = certificate_der(certificate)?;
         let period = ValidityPeriod::from_certificate(&der)?;
-        let key = CertifiedKey::from_der(vec![der], key_der(key)?, &tls::provider()).map_err(invalid("certificate and key"))?;
+        let key = CertifiedKey::from_der(vec![der], key_der(key)?, &tls::provider())
+            .map_err(invalid("certificate and key"))?;
         Ok(IssuedCertificate { key: Arc::new(key), period })
     }
 
@@ -49,7 +50,10 @@ pub(super) struct RenewingCertificate {
 }
 
 impl RenewingCertificate {
-    pub(super) fn new(initial: IssuedCertificate, sign: impl Fn(Timestamp) -> Result<(String, String), Error> + Send + Sync + 'static) -> Self {
+    pub(super) fn new(
+        initial: IssuedCertificate,
+        sign: impl Fn(Timestamp) -> Result<(String, String), Error> + Send + Sync + 'static,
+    ) -> Self {
         RenewingCertificate { current: Mutex::new(initial), sign: Box::new(sign) }
     }
 

@@ -30,19 +30,23 @@ impl Pki {
         loop {
             let page = store.list(PREFIX, None, 0, None).await?;
             let text = |name: &str| {
-                let entry = page.entries.iter().find(|entry| entry.key.strip_prefix(PREFIX) == Some(name));
+                let entry =
+                    page.entries.iter().find(|entry| entry.key.strip_prefix(PREFIX) == Some(name));
                 entry.map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
             };
             if let Some(certificate) = text("ca.crt") {
                 if local_ca.as_ref().is_some_and(|local_ca| *local_ca != certificate) {
                     return Err(Error::Directory(format!(
-                        "the CA in {} differs from the one in the store; remove that directory to join the servers that use this store",
+                        "the CA in {} differs from the one in the store; \
+                         remove that directory to join the servers that use this store",
                         directory.display()
                     )));
                 }
                 files::create_private_directory(&directory)?;
                 for name in FILES {
-                    let text = text(name).ok_or_else(|| Error::Directory(format!("the CA in the store is missing {name}")))?;
+                    let text = text(name).ok_or_else(|| {
+                        Error::Directory(format!("the CA in the store is missing {name}"))
+                    })?;
                     // Skip unchanged files, because the disk may be full.
                     if files::read(&directory.join(name))?.as_ref() != Some(&text) {
                         files::write_private(&directory.join(name), &text)?;
@@ -75,15 +79,19 @@ fn propose_files(dir: &Path) -> Result<Vec<String>, Error> {
         return Ok(vec![key, TokenKey::generate()?, certificate]);
     }
     Pki::open(dir)?.token_key()?;
-    let text = |name| files::read(&path(name))?.ok_or_else(|| Error::Directory(format!("{} is missing", path(name).display())));
+    let text = |name| {
+        files::read(&path(name))?
+            .ok_or_else(|| Error::Directory(format!("{} is missing", path(name).display())))
+    };
     FILES.into_iter().map(text).collect()
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use piecework_store::{EmbeddedOptions, EmbeddedStore};
+
+    use super::*;
 
     #[tokio::test]
     async fn servers_sharing_a_store_share_a_ca() {
@@ -99,7 +107,11 @@ mod tests {
         let reopened = Pki::open_shared(&path("first"), &*store).await.unwrap();
         assert_eq!(reopened.ca_pem, first.ca_pem);
         Pki::open(&path("other")).unwrap();
-        let error = Pki::open_shared(&path("other"), &*store).await.map(drop).unwrap_err().to_string();
-        assert!(error.contains("differs from the one in the store") && !error.contains('\n'), "{error}");
+        let error =
+            Pki::open_shared(&path("other"), &*store).await.map(drop).unwrap_err().to_string();
+        assert!(
+            error.contains("differs from the one in the store") && !error.contains('\n'),
+            "{error}"
+        );
     }
 }

@@ -27,16 +27,27 @@ pub const MAX_GROUPS: usize = 64;
 const SUBJECT_INDEX: usize = 5;
 
 /// Signs `certificate` (DER) again with one `O` per group and `CN=user` as its subject.
-pub(super) fn replace(certificate: &[u8], user: &str, groups: &[&str], key: &KeyPair) -> Result<Vec<u8>, Error> {
+pub(super) fn replace(
+    certificate: &[u8],
+    user: &str,
+    groups: &[&str],
+    key: &KeyPair,
+) -> Result<Vec<u8>, Error> {
     if groups.len() > MAX_GROUPS {
-        return Err(Error::Rejected(format!("a client certificate holds at most {MAX_GROUPS} groups")));
+        return Err(Error::Rejected(format!(
+            "a client certificate holds at most {MAX_GROUPS} groups"
+        )));
     }
     let subject = encode_subject(user, groups).map_err(invalid("certificate subject"))?;
     replace_with(certificate, &subject, key)
 }
 
 /// Signs `certificate` (DER) again with `subject`, a DER-encoded `Name` that is copied verbatim.
-pub(super) fn replace_with(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Result<Vec<u8>, Error> {
+pub(super) fn replace_with(
+    certificate: &[u8],
+    subject: &[u8],
+    key: &KeyPair,
+) -> Result<Vec<u8>, Error> {
     let fields = Vec::<Any>::from_der(certificate).map_err(invalid("certificate"))?;
     let Ok([tbs, algorithm, _signature]) = <[Any; 3]>::try_from(fields) else {
         return Err(invalid("certificate")("expected three fields"));

@@ -24,7 +24,12 @@ fn creates_private_files_once_and_reuses_them() {
         let mut files: Vec<(String, Vec<u8>)> = std::fs::read_dir(&pki)
             .unwrap()
             .map(|entry| entry.unwrap().path())
-            .map(|path| (path.file_name().unwrap().to_string_lossy().into_owned(), std::fs::read(&path).unwrap()))
+            .map(|path| {
+                (
+                    path.file_name().unwrap().to_string_lossy().into_owned(),
+                    std::fs::read(&path).unwrap(),
+                )
+            })
             .collect();
         files.sort();
         files
@@ -48,7 +53,10 @@ fn regenerates_damaged_server_certificate() {
     let key = std::fs::read_dir(dir.path().join("pki"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .find(|path| path.file_name().unwrap().to_string_lossy().starts_with("server-") && path.extension().unwrap() == "key")
+        .find(|path| {
+            path.file_name().unwrap().to_string_lossy().starts_with("server-")
+                && path.extension().unwrap() == "key"
+        })
         .unwrap();
     std::fs::write(&key, KeyPair::generate().unwrap().serialize_pem()).unwrap();
     pki.server_config(&[]).unwrap();
@@ -68,11 +76,13 @@ fn reports_missing_ca_key() {
 fn subject_encodes_identity() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
-    let (certificate, _) = pki.client_certificate("system:node:n1", &["system:nodes", "x"]).unwrap();
+    let (certificate, _) =
+        pki.client_certificate("system:node:n1", &["system:nodes", "x"]).unwrap();
     let identity = authn::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
     assert_eq!(identity.user, "system:node:n1");
     assert_eq!(identity.groups, ["system:nodes", "x"]);
-    let groups: Vec<String> = (0..subject::MAX_GROUPS).map(|number| format!("team-{number}-ü")).collect();
+    let groups: Vec<String> =
+        (0..subject::MAX_GROUPS).map(|number| format!("team-{number}-ü")).collect();
     let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
     let long_name = "x".repeat(300);
     let (certificate, _) = pki.client_certificate(&long_name, &groups).unwrap();
@@ -109,9 +119,12 @@ fn certificates_are_renewed_in_time() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) = pki.client_certificate("u", &[]).unwrap();
-    let period = issue::ValidityPeriod::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
+    let period =
+        issue::ValidityPeriod::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
     // Negative offsets model a certificate issued while the clock was ahead.
-    for (after, due) in [(0, false), (300, false), (340, true), (400, true), (-1, false), (-3, true), (-400, true)] {
+    for (after, due) in
+        [(0, false), (300, false), (340, true), (400, true), (-1, false), (-3, true), (-400, true)]
+    {
         assert_eq!(period.needs_renewal(days_from_now(after)), due, "after {after} days");
     }
 }
@@ -122,18 +135,26 @@ fn days_from_now(number: i64) -> Timestamp {
 }
 
 /// (days after the start, renewal expected): a year passes, then the clock is set back.
-const TIMELINE: [(i64, bool); 6] = [(0, false), (300, false), (340, true), (400, false), (0, true), (1, false)];
+const TIMELINE: [(i64, bool); 6] =
+    [(0, false), (300, false), (340, true), (400, false), (0, true), (1, false)];
 
 #[test]
 fn handshakes_always_get_a_valid_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
-    for certificates in [pki.server_certificates(&[]).unwrap(), pki.client_certificates("u", &["g"]).unwrap()] {
+    for certificates in
+        [pki.server_certificates(&[]).unwrap(), pki.client_certificates("u", &["g"]).unwrap()]
+    {
         let mut before = certificates.valid_at(days_from_now(0));
         for (after, renewed) in TIMELINE {
             let current = certificates.valid_at(days_from_now(after));
             assert_eq!(!Arc::ptr_eq(&before, &current), renewed, "after {after} days");
-            assert!(!issue::ValidityPeriod::from_certificate(&current.cert[0]).unwrap().needs_renewal(days_from_now(after)), "after {after} days");
+            assert!(
+                !issue::ValidityPeriod::from_certificate(&current.cert[0])
+                    .unwrap()
+                    .needs_renewal(days_from_now(after)),
+                "after {after} days"
+            );
             before = current;
         }
     }
@@ -144,15 +165,30 @@ async fn renews_admin_kubeconfig() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("kubeconfig");
     let pki = Pki::open(dir.path()).unwrap();
-    let mut file = KubeconfigFile::new(pki, path.clone(), "127.0.0.1:6443".into(), ("admin", &["system:masters"]));
+    let mut file = KubeconfigFile::new(
+        pki,
+        path.clone(),
+        "127.0.0.1:6443".into(),
+        ("admin", &["system:masters"]),
+    );
     assert!(file.renew(days_from_now(0)).unwrap());
     let mut before = std::fs::read_to_string(&path).unwrap();
     for (after, renewed) in TIMELINE {
         let clock: clock::Clock = Arc::new(move || days_from_now(after));
-        assert!(tokio::time::timeout(2 * kubeconfig::RENEWAL_CHECK_INTERVAL, file.run_renewal(&clock)).await.is_err(), "renewal loop exited");
+        assert!(
+            tokio::time::timeout(2 * kubeconfig::RENEWAL_CHECK_INTERVAL, file.run_renewal(&clock))
+                .await
+                .is_err(),
+            "renewal loop exited"
+        );
         let current = std::fs::read_to_string(&path).unwrap();
         assert_eq!(before != current, renewed, "after {after} days");
-        let without_credentials = |text: &str| text.lines().filter(|line| !line.contains("client-")).map(str::to_owned).collect::<Vec<_>>();
+        let without_credentials = |text: &str| {
+            text.lines()
+                .filter(|line| !line.contains("client-"))
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(without_credentials(&before), without_credentials(&current));
         before = current;
     }
@@ -179,6 +215,9 @@ fn the_signing_ca_is_found_in_a_bundle_and_keys_are_not_published() {
         std::fs::write(dir.path().join("pki/ca.crt"), bundle).unwrap();
         Pki::open(dir.path()).map(|pki| pki.ca_pem)
     };
-    assert_eq!(reopen(format!("{other}{}{}", own.ca_pem, own.ca_key_pem)).unwrap(), format!("{}{other}", own.ca_pem));
+    assert_eq!(
+        reopen(format!("{other}{}{}", own.ca_pem, own.ca_key_pem)).unwrap(),
+        format!("{}{other}", own.ca_pem)
+    );
     assert!(reopen(other).unwrap_err().to_string().contains("no certificate matches ca.key"));
 }

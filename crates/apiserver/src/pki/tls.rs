@@ -38,7 +38,8 @@ pub(super) fn server(
     client_auth: ClientAuth,
 ) -> Result<ServerConfig, Error> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(cas)?), provider());
-    let builder = if client_auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
+    let builder =
+        if client_auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
     let verifier = builder.build().map_err(invalid("client verification"))?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -49,7 +50,12 @@ pub(super) fn server(
     Ok(config)
 }
 
-pub(super) fn client(ca: CertificateDer<'static>, certificates: Arc<dyn ResolvesClientCert>) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(invalid("TLS"))?;
+pub(super) fn client(
+    ca: CertificateDer<'static>,
+    certificates: Arc<dyn ResolvesClientCert>,
+) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(invalid("TLS"))?;
     Ok(builder.with_root_certificates(roots(vec![ca])?).with_client_cert_resolver(certificates))
 }

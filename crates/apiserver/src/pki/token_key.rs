@@ -30,13 +30,16 @@ struct Inner {
 impl TokenKey {
     /// Generates a private key as PKCS #8 PEM.
     pub(super) fn generate() -> Result<String, Error> {
-        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid("token signing key"))?;
+        let pair =
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid("token signing key"))?;
         Ok(pair.serialize_pem())
     }
 
     pub(super) fn from_pem(pem: &str) -> Result<Self, Error> {
-        let key = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(invalid("token signing key"))?;
-        let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256).map_err(invalid("not a P-256 key"))?;
+        let key = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes())
+            .map_err(invalid("token signing key"))?;
+        let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256)
+            .map_err(invalid("not a P-256 key"))?;
         let encoding_key = EncodingKey::from_ec_der(key.secret_pkcs8_der());
         let public_key = pair.public_key_raw().to_vec();
         let id = URL_SAFE_NO_PAD.encode(Sha256::digest(&public_key));

@@ -66,7 +66,12 @@ pub(crate) async fn insert_as(
     owner: FieldOwner<'_>,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
     if meta::resource_version(&object).parse().is_ok_and(|version: u64| version > 0) {
-        return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created").into());
+        return Err(Status::failure(
+            500,
+            "",
+            "resourceVersion should not be set on objects to be created",
+        )
+        .into());
     }
     // Check size limits before defaulting and admission expand the object. Validation checks them
     // again afterwards.
@@ -76,7 +81,15 @@ pub(crate) async fn insert_as(
     reset_metadata(registry, kind, namespace, &mut object)?;
     let owner_warnings = warnings::duplicate_owners(&meta::dedup_owner_references(&mut object));
     let namespace_guard = match namespace.filter(|_| kind.namespaced()) {
-        Some(namespace) => Some(namespace_lifecycle::check_active(&registry.storage, kind, meta::name(&object), namespace).await?),
+        Some(namespace) => Some(
+            namespace_lifecycle::check_active(
+                &registry.storage,
+                kind,
+                meta::name(&object),
+                namespace,
+            )
+            .await?,
+        ),
         None => None,
     };
     let base = object["metadata"]["generateName"].as_str().unwrap_or("").to_owned();
@@ -85,15 +98,28 @@ pub(crate) async fn insert_as(
     let mut name = meta::name(&object).to_owned();
     let (mut name_conflicts, mut allocation_conflicts) = (0, 0);
     while name_conflicts < max_attempts {
-        let allocation = admission::lock_allocations(&registry.admission, kind, &object, None).await?;
+        let allocation =
+            admission::lock_allocations(&registry.admission, kind, &object, None).await?;
         // Only generated names and allocations can need a retry, so skip the clone otherwise.
-        let mut candidate = if generate || allocation.is_some() { object.clone() } else { std::mem::take(&mut object) };
+        let mut candidate = if generate || allocation.is_some() {
+            object.clone()
+        } else {
+            std::mem::take(&mut object)
+        };
         if generate {
             name = names::generate(&base, registry.identifiers.suffix());
             candidate["metadata"]["name"] = Value::from(name.clone());
         }
         let requested_name = if generate { &base } else { &name };
-        let review = Review { admission: &registry.admission, requester: caller, kind, namespace, display_name: requested_name, old: None, dry_run };
+        let review = Review {
+            admission: &registry.admission,
+            requester: caller,
+            kind,
+            namespace,
+            display_name: requested_name,
+            old: None,
+            dry_run,
+        };
         defaults::apply(kind, &mut candidate);
         // Record ownership before admission, so that fields added by admission have no owner and
         // any manager may apply them.
@@ -111,33 +137,73 @@ pub(crate) async fn insert_as(
         }
         validate(kind, &candidate)?;
         warnings.extend(admission::check(&review, &candidate).await?);
-        match store(registry, &review, candidate, allocation.as_ref().map(|allocation| &allocation.op), namespace_guard.clone()).await {
+        match store(
+            registry,
+            &review,
+            candidate,
+            allocation.as_ref().map(|allocation| &allocation.op),
+            namespace_guard.clone(),
+        )
+        .await
+        {
             Ok(stored) => return Ok((stored, warnings)),
             Err(InsertError::Failed(failure)) => return Err(failure),
             Err(InsertError::NameConflict) => name_conflicts += 1,
-            Err(InsertError::AllocationConflict) if allocation_conflicts < MAX_WRITE_RETRIES => allocation_conflicts += 1,
-            Err(InsertError::AllocationConflict) => return Err(Status::object_modified(kind, &name).into()),
+            Err(InsertError::AllocationConflict) if allocation_conflicts < MAX_WRITE_RETRIES => {
+                allocation_conflicts += 1
+            }
+            Err(InsertError::AllocationConflict) => {
+                return Err(Status::object_modified(kind, &name).into());
+            }
         }
     }
-    let status = if generate { Status::generated_name_conflict(kind, &name) } else { Status::already_exists(kind, &name) };
+    let status = if generate {
+        Status::generated_name_conflict(kind, &name)
+    } else {
+        Status::already_exists(kind, &name)
+    };
     Err(name_conflict_error(registry, kind, namespace, &name, status).await)
 }
 
 /// Returns the 409 error for a name in use, noting if the existing object is being deleted.
-async fn name_conflict_error(registry: &Registry, kind: &Kind, namespace: Option<&str>, name: &str, mut status: Status) -> ApiError {
-    let existing = registry.storage.store.get(&keys::object(kind, namespace, name)).await.ok().and_then(|(entry, _)| entry);
-    if existing.and_then(|entry| registry.storage.decoded.get(kind, &entry).ok()).is_some_and(|existing| meta::is_deleting(&existing.object)) {
+async fn name_conflict_error(
+    registry: &Registry,
+    kind: &Kind,
+    namespace: Option<&str>,
+    name: &str,
+    mut status: Status,
+) -> ApiError {
+    let existing = registry
+        .storage
+        .store
+        .get(&keys::object(kind, namespace, name))
+        .await
+        .ok()
+        .and_then(|(entry, _)| entry);
+    if existing
+        .and_then(|entry| registry.storage.decoded.get(kind, &entry).ok())
+        .is_some_and(|existing| meta::is_deleting(&existing.object))
+    {
         status.message = format!("object is being deleted: {}", status.message);
     }
     status.into()
 }
 
 /// Clears server-owned metadata and sets the UID and namespace.
-fn reset_metadata(registry: &Registry, kind: &Kind, namespace: Option<&str>, object: &mut Value) -> ApiResult<()> {
+fn reset_metadata(
+    registry: &Registry,
+    kind: &Kind,
+    namespace: Option<&str>,
+    object: &mut Value,
+) -> ApiResult<()> {
     check_namespace(kind, namespace, object)?;
-    let Some(fields) = object.as_object_mut() else { return Err(Status::bad_request("the body is not an object").into()) };
+    let Some(fields) = object.as_object_mut() else {
+        return Err(Status::bad_request("the body is not an object").into());
+    };
     let metadata = fields.get_or_insert_with("metadata", || Value::Object(Default::default()));
-    let Some(metadata) = metadata.as_object_mut() else { return Err(Status::bad_request("metadata is not an object").into()) };
+    let Some(metadata) = metadata.as_object_mut() else {
+        return Err(Status::bad_request("metadata is not an object").into());
+    };
     for field in [
         "creationTimestamp",
         "deletionTimestamp",
@@ -162,22 +228,37 @@ pub(crate) fn check_name(in_body: &str, in_url: &str) -> ApiResult<()> {
     if in_body == in_url {
         return Ok(());
     }
-    Err(Status::bad_request(format!("the name of the object ({in_body}) does not match the name on the URL ({in_url})")).into())
+    Err(Status::bad_request(format!(
+        "the name of the object ({in_body}) does not match the name on the URL ({in_url})"
+    ))
+    .into())
 }
 
 /// Fails with 400 if the body's namespace differs from the URL's. It is ignored for cluster-scoped
 /// kinds, because many Helm charts set it anyway.
-pub(crate) fn check_namespace(kind: &Kind, namespace: Option<&str>, object: &Value) -> ApiResult<()> {
+pub(crate) fn check_namespace(
+    kind: &Kind,
+    namespace: Option<&str>,
+    object: &Value,
+) -> ApiResult<()> {
     let in_body = meta::namespace(object);
     let matches = in_body.is_empty() || !kind.namespaced() || Some(in_body) == namespace;
     if matches {
         return Ok(());
     }
-    Err(Status::bad_request("the namespace of the provided object does not match the namespace sent on the request").into())
+    Err(Status::bad_request(
+        "the namespace of the provided object does not match the namespace sent on the request",
+    )
+    .into())
 }
 
 /// Defaults and validates a server-generated object without running admission.
-pub(crate) fn prepare_internal(registry: &Registry, kind: &'static Kind, namespace: Option<&str>, object: &mut Value) -> ApiResult<()> {
+pub(crate) fn prepare_internal(
+    registry: &Registry,
+    kind: &'static Kind,
+    namespace: Option<&str>,
+    object: &mut Value,
+) -> ApiResult<()> {
     reset_metadata(registry, kind, namespace, object)?;
     prepare(registry, kind, object);
     validate(kind, object)
@@ -189,7 +270,9 @@ fn record_ownership(registry: &Registry, kind: &Kind, object: &mut Value, owner:
     match owner {
         FieldOwner::Unmanaged => {}
         FieldOwner::Creator(manager) => managed_fields::create(kind, object, &author(manager)),
-        FieldOwner::Applier(applied, manager) => applied.clone().write_managed_fields(object, None, &author(manager)),
+        FieldOwner::Applier(applied, manager) => {
+            applied.clone().write_managed_fields(object, None, &author(manager))
+        }
     }
 }
 
@@ -204,7 +287,11 @@ fn prepare(registry: &Registry, kind: &Kind, object: &mut Value) -> Vec<String> 
 
 fn validate(kind: &Kind, object: &Value) -> ApiResult<()> {
     let errors = validation::create(kind, object);
-    if errors.is_empty() { Ok(()) } else { Err(Status::invalid(kind, meta::name(object), errors).into()) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Status::invalid(kind, meta::name(object), errors).into())
+    }
 }
 
 /// The reason an object was not stored.
@@ -231,27 +318,53 @@ async fn store(
     allocation: Option<&Op>,
     mut namespace_guard: Option<Op>,
 ) -> Result<Arc<DecodedObject>, InsertError> {
-    let Review { requester: caller, kind, namespace, display_name: requested_name, dry_run, .. } = *review;
+    let Review {
+        requester: caller, kind, namespace, display_name: requested_name, dry_run, ..
+    } = *review;
     let key: Arc<str> = keys::object(kind, namespace, meta::name(&object)).into();
     let value = keys::check_size(keys::encode(&object), 0)?;
     for _ in 0..=MAX_WRITE_RETRIES {
-        let change = quota::Change { kind, namespace, requested_name, old: None, new: Some(&object) };
+        let change =
+            quota::Change { kind, namespace, requested_name, old: None, new: Some(&object) };
         let charge = quota::charge(&registry.admission, change).await?;
         if dry_run {
             let (existing, _) = registry.storage.store.get(&key).await?;
-            return if existing.is_some() { Err(InsertError::NameConflict) } else { Ok(DecodedObject::unstored(object)) };
+            return if existing.is_some() {
+                Err(InsertError::NameConflict)
+            } else {
+                Ok(DecodedObject::unstored(object))
+            };
         }
         capacity::check(&registry.storage, caller, &key, Growth::NewObject)?;
-        let mut ops = vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
+        let mut ops =
+            vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
         ops.extend(allocation.into_iter().chain(&namespace_guard).cloned());
         let pending = registry.storage.decoded.begin_write(kind, &value, object);
-        match charge.commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(kind) }).await {
+        match charge
+            .commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(kind) })
+            .await
+        {
             Ok(committed) => return Ok(pending.confirm(&key, committed.revision)),
-            Err(StoreError::Conflict { key: other, .. }) if &*other == admission::ALLOCATION_KEY => return Err(InsertError::AllocationConflict),
+            Err(StoreError::Conflict { key: other, .. })
+                if &*other == admission::ALLOCATION_KEY =>
+            {
+                return Err(InsertError::AllocationConflict);
+            }
             Err(StoreError::Conflict { key: other, .. }) if other != key => {
                 object = pending.into_object();
-                if let (Some(namespace_guard), Some(namespace)) = (namespace_guard.as_mut().filter(|namespace_guard| *namespace_guard.key() == other), namespace) {
-                    *namespace_guard = namespace_lifecycle::check_active(&registry.storage, kind, meta::name(&object), namespace).await?;
+                if let (Some(namespace_guard), Some(namespace)) = (
+                    namespace_guard
+                        .as_mut()
+                        .filter(|namespace_guard| *namespace_guard.key() == other),
+                    namespace,
+                ) {
+                    *namespace_guard = namespace_lifecycle::check_active(
+                        &registry.storage,
+                        kind,
+                        meta::name(&object),
+                        namespace,
+                    )
+                    .await?;
                 }
             }
             Err(StoreError::Conflict { .. }) => return Err(InsertError::NameConflict),

@@ -49,8 +49,9 @@ pub(crate) async fn remove(
     }
     let key = keys::object(kind, namespace, name);
     let mut entry = registry.storage.store.get(&key).await?.0;
-    if let Some(current) = entry.as_ref().filter(|entry| !options.dry_run && raw_deletion::is_eligible(&registry.storage, kind, entry))
-        && !quota::has_quotas(&registry.admission, namespace).await?
+    if let Some(current) = entry.as_ref().filter(|entry| {
+        !options.dry_run && raw_deletion::is_eligible(&registry.storage, kind, entry)
+    }) && !quota::has_quotas(&registry.admission, namespace).await?
         && let Some(deleted) = remove_undecoded(registry, caller, kind, current, options).await?
     {
         return Ok(deleted);
@@ -75,12 +76,28 @@ pub(crate) async fn remove(
         } else {
             Op::Put { key: key.as_str().into(), expect, value: keys::encode(&after) }
         };
-        let change = quota::Change { kind, namespace, requested_name: name, old: Some(&after).filter(|_| removed), new: None };
+        let change = quota::Change {
+            kind,
+            namespace,
+            requested_name: name,
+            old: Some(&after).filter(|_| removed),
+            new: None,
+        };
         let charge = quota::charge(&registry.admission, change).await?;
-        match charge.commit(&*registry.storage.store, Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) }).await {
+        match charge
+            .commit(
+                &*registry.storage.store,
+                Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) },
+            )
+            .await
+        {
             Ok(committed) => {
                 keys::set_revision(&mut after, committed.revision);
-                return Ok(DeleteResult::new(after, removed.then(|| registry.storage.removed_at(committed.revision)), warnings));
+                return Ok(DeleteResult::new(
+                    after,
+                    removed.then(|| registry.storage.removed_at(committed.revision)),
+                    warnings,
+                ));
             }
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = registry.storage.store.get(&key).await?.0,
@@ -102,12 +119,25 @@ async fn remove_undecoded(
     let Some(object) = raw_deletion::decode_partial(entry) else { return Ok(None) };
     nodes::check_pod_ownership(caller, kind, &object)?;
     check_preconditions(kind, keys::name(&entry.key), options, &object)?;
-    let (Plan::Remove, warnings) = deletion::plan(kind, &object, options, registry.storage.now()) else { return Ok(None) };
+    let (Plan::Remove, warnings) = deletion::plan(kind, &object, options, registry.storage.now())
+    else {
+        return Ok(None);
+    };
     let op = Op::Delete { key: entry.key.clone(), expect: Expect::Revision(entry.mod_revision) };
-    match registry.storage.store.commit(Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) }).await {
+    match registry
+        .storage
+        .store
+        .commit(Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) })
+        .await
+    {
         Ok(committed) => {
             let undecoded = Some(Entry { mod_revision: committed.revision, ..entry.clone() });
-            Ok(Some(DeleteResult { object, undecoded, removed_at: Some(registry.storage.removed_at(committed.revision)), warnings }))
+            Ok(Some(DeleteResult {
+                object,
+                undecoded,
+                removed_at: Some(registry.storage.removed_at(committed.revision)),
+                warnings,
+            }))
         }
         Err(StoreError::Conflict { .. }) => Ok(None),
         Err(error) => Err(error.into()),
@@ -115,14 +145,34 @@ async fn remove_undecoded(
 }
 
 /// Fails with 409 if the UID or resource version precondition does not match.
-pub(crate) fn check_preconditions(kind: &Kind, name: &str, options: &DeleteOptions, object: &Value) -> ApiResult<()> {
+pub(crate) fn check_preconditions(
+    kind: &Kind,
+    name: &str,
+    options: &DeleteOptions,
+    object: &Value,
+) -> ApiResult<()> {
     let checks = [
-        ("UID", &options.uid, meta::uid(object), "The object might have been deleted and then recreated"),
-        ("ResourceVersion", &options.resource_version, meta::resource_version(object), "The object might have been modified"),
+        (
+            "UID",
+            &options.uid,
+            meta::uid(object),
+            "The object might have been deleted and then recreated",
+        ),
+        (
+            "ResourceVersion",
+            &options.resource_version,
+            meta::resource_version(object),
+            "The object might have been modified",
+        ),
     ];
     for (field, expected, actual, hint) in checks {
-        let Some(expected) = expected.as_deref().filter(|expected| *expected != actual) else { continue };
-        let message = format!("the {field} in the precondition ({expected}) does not match the {field} in record ({actual}). {hint}");
+        let Some(expected) = expected.as_deref().filter(|expected| *expected != actual) else {
+            continue;
+        };
+        let message = format!(
+            "the {field} in the precondition ({expected}) does not match the {field} in record \
+             ({actual}). {hint}"
+        );
         return Err(Status::precondition_failed(kind, name, &message).into());
     }
     Ok(())

@@ -10,7 +10,9 @@ pub(crate) mod update;
 
 use std::sync::Arc;
 
-use crate::{admission::Admission, cluster_info::ClusterInfo, random::Identifiers, storage::Storage};
+use crate::{
+    admission::Admission, cluster_info::ClusterInfo, random::Identifiers, storage::Storage,
+};
 
 /// The state that writes need.
 pub(crate) struct Registry {

@@ -24,7 +24,7 @@ use crate::{
     identity::Identity,
     request::subresource::Part,
     storage::{
-        cache::{PendingObject, DecodedObject},
+        cache::{DecodedObject, PendingObject},
         capacity::{self, Growth},
         deletion, keys,
         list_item::ListItem,
@@ -74,7 +74,10 @@ pub(crate) async fn apply(
     write: &WriteRequest<'_>,
     mut mutate: impl FnMut(&Value) -> ApiResult<(Value, Vec<String>)>,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
-    self::write(registry, write, None, |old| mutate(old).map(|(object, warnings)| DesiredState { object, warnings, applied: None })).await
+    self::write(registry, write, None, |old| {
+        mutate(old).map(|(object, warnings)| DesiredState { object, warnings, applied: None })
+    })
+    .await
 }
 
 /// Reads the object, calls `mutate` for its desired state and stores the result, retrying on
@@ -88,21 +91,35 @@ pub(crate) async fn write(
     let key = keys::object(write.kind, write.namespace, write.name);
     let mut entry = registry.storage.store.get(&key).await?.0;
     for _ in 0..=MAX_WRITE_RETRIES {
-        let Some(current) = entry else { return Err(Status::not_found(write.kind, write.name).into()) };
+        let Some(current) = entry else {
+            return Err(Status::not_found(write.kind, write.name).into());
+        };
         let decoded = registry.storage.decoded.get(write.kind, &current)?;
         let old = &decoded.object;
         nodes::check_pod_ownership(write.caller, write.kind, old)?;
         let mut desired = mutate(old)?;
         let duplicate_owners = meta::dedup_owner_references(&mut desired.object);
-        let sent_managed_fields = desired.object.get_mut("metadata").and_then(Value::as_object_mut).and_then(|map| map.remove("managedFields"));
+        let sent_managed_fields = desired
+            .object
+            .get_mut("metadata")
+            .and_then(Value::as_object_mut)
+            .and_then(|map| map.remove("managedFields"));
         let mut warnings = desired.warnings;
         warnings.extend(warnings::duplicate_owners(&duplicate_owners));
         let (mut new, update_warnings) = admit(registry, write, old, desired.object)?;
         warnings.extend(update_warnings);
         let time = registry.storage.time();
         match (desired.applied, manager) {
-            (Some(applied), Some(manager)) => applied.write_managed_fields(&mut new, Some(old), &write.author(manager, &time)),
-            (None, Some(manager)) => managed_fields::update(write.kind, &mut new, old, sent_managed_fields.as_ref(), &write.author(manager, &time)),
+            (Some(applied), Some(manager)) => {
+                applied.write_managed_fields(&mut new, Some(old), &write.author(manager, &time))
+            }
+            (None, Some(manager)) => managed_fields::update(
+                write.kind,
+                &mut new,
+                old,
+                sent_managed_fields.as_ref(),
+                &write.author(manager, &time),
+            ),
             (_, None) => managed_fields::keep(&mut new, old),
         }
         if keys::eq_ignoring_version(old, &new) {
@@ -117,15 +134,25 @@ pub(crate) async fn write(
             old: Some(old),
             dry_run: write.dry_run,
         };
-        let allocation = admission::lock_allocations(&registry.admission, write.kind, &new, Some(old)).await?;
+        let allocation =
+            admission::lock_allocations(&registry.admission, write.kind, &new, Some(old)).await?;
         admission::allocate(&review, &mut new).await?;
         warnings.extend(admission::check(&review, &new).await?);
         admission::certificates::check_subresource(&review, write.part, &new).await?;
         let expect = Expect::Revision(current.mod_revision);
         let is_removed = deletion::is_removable(write.kind, &new);
-        let previous = ListItem::try_raw(&registry.storage, write.kind, &current).map(|_| PreviousVersion { object: old, text: &current.value });
-        let value = if is_removed { None } else { Some(keys::check_size(keys::encode_incremental(&new, previous), current.value.len())?) };
-        if let bytes @ 1.. = value.as_ref().filter(|_| !write.dry_run).map_or(0, |value| value.len().saturating_sub(current.value.len())) {
+        let previous = ListItem::try_raw(&registry.storage, write.kind, &current)
+            .map(|_| PreviousVersion { object: old, text: &current.value });
+        let value = if is_removed {
+            None
+        } else {
+            Some(keys::check_size(keys::encode_incremental(&new, previous), current.value.len())?)
+        };
+        if let bytes @ 1.. = value
+            .as_ref()
+            .filter(|_| !write.dry_run)
+            .map_or(0, |value| value.len().saturating_sub(current.value.len()))
+        {
             capacity::check(&registry.storage, write.caller, &key, Growth::LargerObject(bytes))?;
         }
         let op = match &value {
@@ -133,22 +160,38 @@ pub(crate) async fn write(
             Some(value) => Op::Put { key: key.as_str().into(), expect, value: value.clone() },
         };
         let after = Some(&new).filter(|_| !is_removed);
-        let change = quota::Change { kind: write.kind, namespace: write.namespace, requested_name: write.name, old: Some(old), new: after };
+        let change = quota::Change {
+            kind: write.kind,
+            namespace: write.namespace,
+            requested_name: write.name,
+            old: Some(old),
+            new: after,
+        };
         let charge = quota::charge(&registry.admission, change).await?;
         if write.dry_run {
             keys::set_revision(&mut new, current.mod_revision);
             return Ok((DecodedObject::unstored(new), warnings));
         }
-        let ops = std::iter::once(op).chain(allocation.iter().map(|allocation| allocation.op.clone())).collect();
+        let ops = std::iter::once(op)
+            .chain(allocation.iter().map(|allocation| allocation.op.clone()))
+            .collect();
         let pending = match &value {
-            Some(value) => PendingWrite::Put(registry.storage.decoded.begin_write(write.kind, value, new)),
+            Some(value) => {
+                PendingWrite::Put(registry.storage.decoded.begin_write(write.kind, value, new))
+            }
             None => {
                 // As upstream, report the last stored version.
                 keys::set_revision(&mut new, current.mod_revision);
                 PendingWrite::Removed(new)
             }
         };
-        match charge.commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(write.kind) }).await {
+        match charge
+            .commit(
+                &*registry.storage.store,
+                Transaction { ops, relaxed: keys::is_relaxed(write.kind) },
+            )
+            .await
+        {
             Ok(committed) => return Ok((pending.finish(&key, committed.revision), warnings)),
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = registry.storage.store.get(&key).await?.0,
@@ -174,10 +217,17 @@ impl PendingWrite<'_> {
 }
 
 /// Defaults the new object and validates it against the stored one.
-fn admit(registry: &Registry, write: &WriteRequest<'_>, old: &Value, mut new: Value) -> ApiResult<(Value, Vec<String>)> {
+fn admit(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+    old: &Value,
+    mut new: Value,
+) -> ApiResult<(Value, Vec<String>)> {
     let kind = write.kind;
     check_identity(write, old, &new)?;
-    if let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| !kind.namespaced()) {
+    if let Some(metadata) =
+        new.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| !kind.namespaced())
+    {
         metadata.remove("namespace");
     }
     let (warnings, errors) = match write.part {
@@ -209,7 +259,11 @@ fn admit(registry: &Registry, write: &WriteRequest<'_>, old: &Value, mut new: Va
             (Vec::new(), validation::finalize_update(kind, &new, old))
         }
     };
-    if errors.is_empty() { Ok((new, warnings)) } else { Err(Status::invalid(kind, write.name, errors).into()) }
+    if errors.is_empty() {
+        Ok((new, warnings))
+    } else {
+        Err(Status::invalid(kind, write.name, errors).into())
+    }
 }
 
 /// Fails with 400 if the object's name or namespace differs from the URL's.
@@ -217,7 +271,9 @@ pub(crate) fn check_names(write: &WriteRequest<'_>, object: &Value) -> ApiResult
     create::check_namespace(write.kind, write.namespace, object)?;
     let (body_name, name) = (meta::name(object), write.name);
     if body_name.is_empty() {
-        let message = format!("the name of the object ({name} based on URL) was undeterminable: name must be provided");
+        let message = format!(
+            "the name of the object ({name} based on URL) was undeterminable: name must be provided"
+        );
         return Err(Status::bad_request(message).into());
     }
     create::check_name(body_name, name)
@@ -228,7 +284,9 @@ fn check_identity(write: &WriteRequest<'_>, old: &Value, new: &Value) -> ApiResu
     check_names(write, new)?;
     check_uid(kind, name, meta::uid(new), meta::uid(old))?;
     // Version 0 means unset.
-    let version = Some(meta::resource_version(new)).filter(|version| version.parse() != Ok(0_u64)).unwrap_or_default();
+    let version = Some(meta::resource_version(new))
+        .filter(|version| version.parse() != Ok(0_u64))
+        .unwrap_or_default();
     match version {
         "" if kind.unconditional_update || write.part == Part::Finalize => Ok(()),
         "" => Err(Status::version_required(kind, name).into()),
@@ -242,6 +300,8 @@ pub(crate) fn check_uid(kind: &Kind, name: &str, expected: &str, actual: &str) -
     if expected.is_empty() || expected == actual {
         return Ok(());
     }
-    let message = format!("Precondition failed: UID in precondition: {expected}, UID in object meta: {actual}");
+    let message = format!(
+        "Precondition failed: UID in precondition: {expected}, UID in object meta: {actual}"
+    );
     Err(Status::conflict(kind, name, &message).into())
 }

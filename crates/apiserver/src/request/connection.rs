@@ -67,7 +67,10 @@ impl Connections {
             self.evict_one();
         }
         self.last_id += 1;
-        (self.last_id, self.active.entry(self.last_id).or_insert((peer, Connection::default())).1.clone())
+        (
+            self.last_id,
+            self.active.entry(self.last_id).or_insert((peer, Connection::default())).1.clone(),
+        )
     }
 
     pub(crate) fn remove(&mut self, id: u64) {
@@ -77,8 +80,11 @@ impl Connections {
     /// Evicts the oldest connection of the heaviest client of the heaviest user. All connections
     /// without an owner count as one user.
     fn evict_one(&mut self) {
-        let owner = |(peer, connection): &(IpAddr, Connection)| connection.0.owner.get().copied().unwrap_or_else(|| [0, flow_id(peer)]);
-        let owners: Vec<(u64, ClientId)> = self.active.iter().map(|(id, entry)| (*id, owner(entry))).collect();
+        let owner = |(peer, connection): &(IpAddr, Connection)| {
+            connection.0.owner.get().copied().unwrap_or_else(|| [0, flow_id(peer)])
+        };
+        let owners: Vec<(u64, ClientId)> =
+            self.active.iter().map(|(id, entry)| (*id, owner(entry))).collect();
         let user = most_frequent(owners.iter().map(|(_, [user, _])| *user));
         let user_connections = || owners.iter().filter(|(_, owner)| Some(owner[0]) == user);
         let client = most_frequent(user_connections().map(|(_, [_, client])| *client));
@@ -108,7 +114,16 @@ mod tests {
         let rows: [Row; 4] = [
             (&[(1, Some([1, 1])), (1, Some([2, 1])), (1, Some([2, 1]))], 1),
             (&[(1, Some([1, 1])), (1, Some([1, 2])), (1, Some([1, 2]))], 1),
-            (&[(1, Some([1, 1])), (1, Some([1, 1])), (1, Some([2, 1])), (1, Some([2, 2])), (1, Some([2, 2]))], 3),
+            (
+                &[
+                    (1, Some([1, 1])),
+                    (1, Some([1, 1])),
+                    (1, Some([2, 1])),
+                    (1, Some([2, 2])),
+                    (1, Some([2, 2])),
+                ],
+                3,
+            ),
             (&[(1, Some([1, 1])), (1, Some([1, 1])), (1, None), (2, None), (2, None)], 3),
         ];
         for (open, expected) in rows {
@@ -119,7 +134,9 @@ mod tests {
                 connection
             };
             let handles: Vec<Connection> = open.iter().chain([&(1, None)]).map(&mut add).collect();
-            let evicted: Vec<usize> = (0..handles.len()).filter(|index| handles[*index].evicted().now_or_never().is_some()).collect();
+            let evicted: Vec<usize> = (0..handles.len())
+                .filter(|index| handles[*index].evicted().now_or_never().is_some())
+                .collect();
             assert_eq!(evicted, [expected], "{open:?}");
         }
     }

@@ -83,7 +83,8 @@ pub(crate) fn split_proxy_path(path: &str) -> Option<(&str, &str)> {
         ["", "api", "v1", "namespaces", _, "pods" | "services", _, PROXY] => 7,
         _ => return None,
     };
-    let end = segments[..index].iter().map(|segment| segment.len() + 1).sum::<usize>() + PROXY.len();
+    let end =
+        segments[..index].iter().map(|segment| segment.len() + 1).sum::<usize>() + PROXY.len();
     Some(path.split_at(end))
 }
 
@@ -119,8 +120,12 @@ pub(crate) fn parse(path: &str) -> Target {
         ["api"] => Target::CoreVersions,
         ["apis"] => Target::Groups,
         ["apis", group] => Target::Group((*group).to_owned()),
-        ["api", version] => Target::Resources { group: String::new(), version: (*version).to_owned() },
-        ["apis", group, version] => Target::Resources { group: (*group).to_owned(), version: (*version).to_owned() },
+        ["api", version] => {
+            Target::Resources { group: String::new(), version: (*version).to_owned() }
+        }
+        ["apis", group, version] => {
+            Target::Resources { group: (*group).to_owned(), version: (*version).to_owned() }
+        }
         ["api", version, rest @ ..] => parse_resource("", version, rest),
         ["apis", group, version, rest @ ..] => parse_resource(group, version, rest),
         _ => Target::Unknown,
@@ -131,7 +136,9 @@ pub(crate) fn parse(path: &str) -> Target {
 /// undecodable path addresses nothing and stays encoded.
 pub(crate) fn canonicalize(path: &str) -> String {
     let trimmed = path.strip_suffix('/').filter(|trimmed| !trimmed.is_empty()).unwrap_or(path);
-    percent_decode_str(trimmed).decode_utf8().map_or_else(|_| trimmed.to_owned(), |decoded| decoded.into_owned())
+    percent_decode_str(trimmed)
+        .decode_utf8()
+        .map_or_else(|_| trimmed.to_owned(), |decoded| decoded.into_owned())
 }
 
 fn parse_health(endpoint: &'static str, rest: &[&str]) -> Target {
@@ -147,13 +154,22 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> Target {
     // segment is a resource inside it.
     let (namespace, rest) = match rest {
         ["namespaces", _, "status" | "finalize"] => (None, rest),
-        ["namespaces", namespace, inner @ ..] if !inner.is_empty() => (Some((*namespace).to_owned()), inner),
+        ["namespaces", namespace, inner @ ..] if !inner.is_empty() => {
+            (Some((*namespace).to_owned()), inner)
+        }
         _ => (None, rest),
     };
     let [plural, rest @ ..] = rest else { return Target::Unknown };
-    if let Some(resource) = kinds::create_only().iter().find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural)) {
+    if let Some(resource) = kinds::create_only()
+        .iter()
+        .find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural))
+    {
         let scope_matches = rest.is_empty() && resource.namespaced() == namespace.is_some();
-        return if scope_matches { Target::CreateOnly { resource, namespace } } else { Target::Unknown };
+        return if scope_matches {
+            Target::CreateOnly { resource, namespace }
+        } else {
+            Target::Unknown
+        };
     }
     let Some(kind) = kinds::by_resource(group, version, plural) else { return Target::Unknown };
     let (name, subresource) = match rest {
@@ -162,7 +178,8 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> Target {
         [name, subresource] => (Some((*name).to_owned()), Some((*subresource).to_owned())),
         _ => return Target::Unknown,
     };
-    let scope_matches = if kind.namespaced() { namespace.is_some() || name.is_none() } else { namespace.is_none() };
+    let scope_matches =
+        if kind.namespaced() { namespace.is_some() || name.is_none() } else { namespace.is_none() };
     if !scope_matches || subresource.as_deref().is_some_and(|sub| kind.subresource(sub).is_none()) {
         return Target::Unknown;
     }
@@ -177,12 +194,20 @@ mod tests {
         match parse(path) {
             Target::Resource(r) => {
                 let part = |o: Option<String>| o.unwrap_or_else(|| "-".into());
-                format!("{} {} {} {}", r.kind.plural, part(r.namespace), part(r.name), part(r.subresource))
+                format!(
+                    "{} {} {} {}",
+                    r.kind.plural,
+                    part(r.namespace),
+                    part(r.name),
+                    part(r.subresource)
+                )
             }
             Target::CreateOnly { resource, .. } => format!("virtual {}", resource.plural),
             Target::Resources { group, version } => format!("resources {group}/{version}"),
             Target::OpenApiV3(path) => format!("openapi {path}"),
-            Target::Health { endpoint, check } => format!("{endpoint} {}", check.unwrap_or_default()),
+            Target::Health { endpoint, check } => {
+                format!("{endpoint} {}", check.unwrap_or_default())
+            }
             other => format!("{other:?}"),
         }
     }
@@ -205,9 +230,18 @@ mod tests {
     #[test]
     fn splits_proxy_paths() {
         let cases = [
-            ("/api/v1/namespaces/n/pods/p:80/proxy", Some(("/api/v1/namespaces/n/pods/p:80/proxy", ""))),
-            ("/api/v1/namespaces/n/services/s/proxy/a//b%2Fc/", Some(("/api/v1/namespaces/n/services/s/proxy", "/a//b%2Fc/"))),
-            ("/api/v1/nodes/x/proxy/healthz/proxy", Some(("/api/v1/nodes/x/proxy", "/healthz/proxy"))),
+            (
+                "/api/v1/namespaces/n/pods/p:80/proxy",
+                Some(("/api/v1/namespaces/n/pods/p:80/proxy", "")),
+            ),
+            (
+                "/api/v1/namespaces/n/services/s/proxy/a//b%2Fc/",
+                Some(("/api/v1/namespaces/n/services/s/proxy", "/a//b%2Fc/")),
+            ),
+            (
+                "/api/v1/nodes/x/proxy/healthz/proxy",
+                Some(("/api/v1/nodes/x/proxy", "/healthz/proxy")),
+            ),
             ("/api/v1/namespaces/n/pods/proxy", None),
             ("/api/v1/namespaces/n/configmaps/c/proxy/x", None),
             ("/api/v1/namespaces/n/pods/p/proxyx", None),

@@ -54,7 +54,9 @@ impl Query {
     pub(crate) fn integer(&self, key: &str) -> ApiResult<Option<i64>> {
         match self.non_empty(key) {
             None => Ok(None),
-            Some(value) => value.parse::<i64>().map(Some).map_err(|error| Status::bad_request(format_int_error(Signedness::Signed, value, &error)).into()),
+            Some(value) => value.parse::<i64>().map(Some).map_err(|error| {
+                Status::bad_request(format_int_error(Signedness::Signed, value, &error)).into()
+            }),
         }
     }
 }
@@ -67,7 +69,11 @@ pub(crate) enum Signedness {
 }
 
 /// Formats an integer parse error like Go's `strconv`, as upstream does.
-pub(crate) fn format_int_error(signedness: Signedness, value: &str, error: &ParseIntError) -> String {
+pub(crate) fn format_int_error(
+    signedness: Signedness,
+    value: &str,
+    error: &ParseIntError,
+) -> String {
     let parser = if signedness == Signedness::Signed { "ParseInt" } else { "ParseUint" };
     let reason = match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
@@ -87,16 +93,25 @@ mod tests {
 
     #[test]
     fn pairs_are_decoded() {
-        let query = Query::parse(Some("labelSelector=job-name+in+%28pi%2Cz%29&watch&limit=5&a=1&a=2&x=false&y=0&bad=z"));
+        let query = Query::parse(Some(
+            "labelSelector=job-name+in+%28pi%2Cz%29&watch&limit=5&a=1&a=2&x=false&y=0&bad=z",
+        ));
         assert_eq!(query.get("labelSelector"), Some("job-name in (pi,z)"));
-        assert!(query.flag("watch") && !query.flag("x") && !query.flag("y") && !query.flag("absent"));
+        assert!(
+            query.flag("watch") && !query.flag("x") && !query.flag("y") && !query.flag("absent")
+        );
         assert_eq!(query.integer("limit").ok().flatten(), Some(5));
         assert_eq!(
             query.integer("bad").map_err(|error| error.to_string()),
             Err(r#"strconv.ParseInt: parsing "z": invalid syntax"#.into())
         );
-        let big = Query::parse(Some("n=9999999999999999999")).integer("n").map_err(|error| error.to_string());
-        assert_eq!(big, Err(r#"strconv.ParseInt: parsing "9999999999999999999": value out of range"#.into()));
+        let big = Query::parse(Some("n=9999999999999999999"))
+            .integer("n")
+            .map_err(|error| error.to_string());
+        assert_eq!(
+            big,
+            Err(r#"strconv.ParseInt: parsing "9999999999999999999": value out of range"#.into())
+        );
         assert_eq!(query.all("a").collect::<Vec<_>>(), ["1", "2"]);
         assert_eq!(Query::parse(None).get("a"), None);
     }

@@ -18,7 +18,9 @@ pub(crate) fn abort_on_shutdown(mut stop: Option<ShutdownSignal>, body: Body) ->
         stopped(&mut stop).await;
         Some(Err(axum::Error::new("the server is stopping")))
     });
-    let merged = stream::select(chunks, Box::pin(abort)).take_while(|item| ready(item.is_some())).filter_map(ready);
+    let merged = stream::select(chunks, Box::pin(abort))
+        .take_while(|item| ready(item.is_some()))
+        .filter_map(ready);
     Body::from_stream(merged)
 }
 
@@ -42,7 +44,9 @@ mod tests {
     async fn truncated_body_ends_with_error() {
         let (stop, stopping) = watch::channel(false);
         let line = || stream::once(ready(Ok::<_, axum::Error>("line\n")));
-        let read = |body| abort_on_shutdown(Some(ShutdownSignal(stopping.clone())), body).into_data_stream();
+        let read = |body| {
+            abort_on_shutdown(Some(ShutdownSignal(stopping.clone())), body).into_data_stream()
+        };
         let mut finished = read(Body::from_stream(line()));
         let mut followed = read(Body::from_stream(line().chain(stream::pending())));
         for log in [&mut finished, &mut followed] {

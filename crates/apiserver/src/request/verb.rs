@@ -40,9 +40,15 @@ impl Verb {
 
 /// Returns the verb of a request. A single object can be watched only through a legacy watch path;
 /// otherwise `watch` is ignored for it.
-pub(crate) fn from_request(method: &Method, target: &Target, query: &Query, is_legacy_watch: bool) -> Verb {
+pub(crate) fn from_request(
+    method: &Method,
+    target: &Target,
+    query: &Query,
+    is_legacy_watch: bool,
+) -> Verb {
     let has_name = !matches!(target, Target::Resource(ResourcePath { name: None, .. }));
-    let is_main_resource = matches!(target, Target::Resource(ResourcePath { subresource: None, .. }));
+    let is_main_resource =
+        matches!(target, Target::Resource(ResourcePath { subresource: None, .. }));
     if method == Method::GET || method == Method::HEAD {
         match (has_name, query.flag("watch")) {
             (_, true) if is_main_resource && (is_legacy_watch || !has_name) => Verb::Watch,

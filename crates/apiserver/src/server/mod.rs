@@ -19,7 +19,9 @@ use crate::{
     cluster_info::ClusterInfo,
     error::StartError,
     flow_control::FlowControl,
-    handlers::{HandlerState, non_resource::discovery::Documents, subresources::node_client::NodeAgents},
+    handlers::{
+        HandlerState, non_resource::discovery::Documents, subresources::node_client::NodeAgents,
+    },
     identity::Identity,
     metrics::Metrics,
     random::Identifiers,
@@ -69,17 +71,33 @@ impl ApiServer {
         Self::build(options, clock, Identifiers::from_seed(seed)).await
     }
 
-    async fn build(options: Options, clock: Clock, identifiers: Identifiers) -> Result<Self, StartError> {
+    async fn build(
+        options: Options,
+        clock: Clock,
+        identifiers: Identifiers,
+    ) -> Result<Self, StartError> {
         let storage = Storage::open(options.store, clock.clone()).await;
         let storage = Arc::new(storage.map_err(StartError::create_failed("the initial objects"))?);
         let identifiers = Arc::new(identifiers);
         let metrics = Arc::new(Metrics::default());
-        let cluster = Arc::new(ClusterInfo { advertise: options.advertise, root_ca: OnceLock::new() });
-        let authenticator = Arc::new(Authenticator::new(storage.clone(), identifiers.clone(), options.token_key));
+        let cluster =
+            Arc::new(ClusterInfo { advertise: options.advertise, root_ca: OnceLock::new() });
+        let authenticator =
+            Arc::new(Authenticator::new(storage.clone(), identifiers.clone(), options.token_key));
         let authorizer = Arc::new(Authorizer::new(storage.clone()));
-        let admission = Admission::new(storage.clone(), authenticator.clone(), authorizer.clone(), identifiers.clone(), cluster.clone());
-        let registry =
-            Arc::new(Registry { storage: storage.clone(), admission, identifiers: identifiers.clone(), cluster: cluster.clone() });
+        let admission = Admission::new(
+            storage.clone(),
+            authenticator.clone(),
+            authorizer.clone(),
+            identifiers.clone(),
+            cluster.clone(),
+        );
+        let registry = Arc::new(Registry {
+            storage: storage.clone(),
+            admission,
+            identifiers: identifiers.clone(),
+            cluster: cluster.clone(),
+        });
         let handlers = HandlerState {
             storage: storage.clone(),
             registry: registry.clone(),
@@ -103,7 +121,9 @@ impl ApiServer {
             clock,
         });
 
-        bootstrap::initialize(&registry).await.map_err(StartError::create_failed("the initial objects"))?;
+        bootstrap::initialize(&registry)
+            .await
+            .map_err(StartError::create_failed("the initial objects"))?;
         roles::seed(&registry).await.map_err(StartError::create_failed("the default roles"))?;
         event_expiry::spawn(&storage);
         restore::start(&registry).await;
@@ -165,7 +185,10 @@ impl ApiServer {
 
     /// Returns a service for in-process clients. Its requests are authenticated as `identity`.
     pub fn service(&self, identity: Identity) -> InProcess {
-        InProcess { pipeline: self.pipeline.clone(), caller: Some(Arc::new(identity.into_authenticated())) }
+        InProcess {
+            pipeline: self.pipeline.clone(),
+            caller: Some(Arc::new(identity.into_authenticated())),
+        }
     }
 
     /// Like [`ApiServer::service`], as a router that can be extended.
@@ -189,8 +212,16 @@ impl ApiServer {
     /// # Errors
     ///
     /// Returns an error if the listener fails permanently.
-    pub async fn serve(&self, listener: TcpListener, tls: rustls::ServerConfig, shutdown: watch::Receiver<bool>) -> io::Result<()> {
-        let max_connections = self.pipeline.flow_control.open_files_for(listener::MAX_CONNECTIONS, listener::OPEN_FILES_PER_CONNECTION);
+    pub async fn serve(
+        &self,
+        listener: TcpListener,
+        tls: rustls::ServerConfig,
+        shutdown: watch::Receiver<bool>,
+    ) -> io::Result<()> {
+        let max_connections = self
+            .pipeline
+            .flow_control
+            .open_files_for(listener::MAX_CONNECTIONS, listener::OPEN_FILES_PER_CONNECTION);
         listener::serve(self.pipeline.clone(), listener, tls, shutdown, max_connections).await
     }
 

@@ -48,7 +48,14 @@ pub(crate) struct DecodedObject {
 
 impl DecodedObject {
     fn new(object: Value, size: usize, stored: Option<(Bytes, Revision)>) -> Arc<Self> {
-        Arc::new(DecodedObject { object, stored, json: OnceLock::new(), line: OnceLock::new(), protobuf: OnceLock::new(), size })
+        Arc::new(DecodedObject {
+            object,
+            stored,
+            json: OnceLock::new(),
+            line: OnceLock::new(),
+            protobuf: OnceLock::new(),
+            size,
+        })
     }
 
     /// Wraps an object that is not in the store, such as the result of a dry run.
@@ -59,8 +66,11 @@ impl DecodedObject {
     /// Returns the object as newline-terminated JSON.
     pub(crate) fn json(&self) -> Bytes {
         // Rebuilding from the stored bytes is cheaper than caching a copy.
-        let cached = self.stored.as_ref().and_then(|(value, revision)| keys::with_version(value, *revision));
-        cached.unwrap_or_else(|| self.json.get_or_init(|| object_json::encode_line(&self.object)).clone())
+        let cached =
+            self.stored.as_ref().and_then(|(value, revision)| keys::with_version(value, *revision));
+        cached.unwrap_or_else(|| {
+            self.json.get_or_init(|| object_json::encode_line(&self.object)).clone()
+        })
     }
 
     /// Returns the newline-terminated watch event `{"type":…,"object":…}`.
@@ -75,7 +85,9 @@ impl DecodedObject {
 
     /// Returns the object in its protobuf envelope. Every stored kind has a message type.
     pub(crate) fn protobuf(&self) -> Bytes {
-        self.protobuf.get_or_init(|| Bytes::from(protobuf::encode(&self.object).unwrap_or_default())).clone()
+        self.protobuf
+            .get_or_init(|| Bytes::from(protobuf::encode(&self.object).unwrap_or_default()))
+            .clone()
     }
 }
 
@@ -132,7 +144,11 @@ impl DecodeCache {
         }
         let decoded = match state.older.remove(&id) {
             Some(cached) => cached,
-            None => state.pending.get_mut(&buffer_address(&entry.value))?.resolve(entry.mod_revision, size, &entry.value),
+            None => state.pending.get_mut(&buffer_address(&entry.value))?.resolve(
+                entry.mod_revision,
+                size,
+                &entry.value,
+            ),
         };
         let evicted = state.insert(id, &decoded);
         drop(state);
@@ -142,7 +158,13 @@ impl DecodeCache {
 
     /// Returns the state before `change` with the change's revision, for a DELETED event. `now`
     /// becomes the deletion time of a Pod that was removed immediately.
-    pub(crate) fn last_state(&self, kind: &Kind, previous: &Entry, change: &Change, now: Timestamp) -> ApiResult<Arc<DecodedObject>> {
+    pub(crate) fn last_state(
+        &self,
+        kind: &Kind,
+        previous: &Entry,
+        change: &Change,
+        now: Timestamp,
+    ) -> ApiResult<Arc<DecodedObject>> {
         let id = (change.revision, previous.key.clone(), kind.group);
         // A real deletion is the common case and looks the same to all watchers, so it is cached.
         // For any other change, this cache key belongs to the new state.
@@ -154,11 +176,13 @@ impl DecodeCache {
         if is_deletion {
             deletion::mark_removed(kind, &mut object, now);
         }
-        let decoded = with_revision(object, change.revision, previous.value.len() + previous.key.len(), None);
+        let decoded =
+            with_revision(object, change.revision, previous.value.len() + previous.key.len(), None);
         if is_deletion {
             self.insert(id.clone(), &decoded);
             // Otherwise thousands of garbage-collected Pods would evict the running ones.
-            let evicted = [(previous.mod_revision, previous.key.clone(), kind.group), id].map(|deleted| self.lock().mark_superseded(deleted));
+            let evicted = [(previous.mod_revision, previous.key.clone(), kind.group), id]
+                .map(|deleted| self.lock().mark_superseded(deleted));
             drop(evicted);
         }
         Ok(decoded)
@@ -177,11 +201,18 @@ impl DecodeCache {
 
     /// Registers an object that is about to be stored as `value`, so that it need not be decoded
     /// again. Apart from its resourceVersion, `object` must equal the result of `keys::decode`.
-    pub(crate) fn begin_write<'a>(&'a self, kind: &'a Kind, value: &Bytes, object: Value) -> PendingObject<'a> {
+    pub(crate) fn begin_write<'a>(
+        &'a self,
+        kind: &'a Kind,
+        value: &Bytes,
+        object: Value,
+    ) -> PendingObject<'a> {
         let replaces = meta::resource_version(&object).parse().ok();
         // Skip caching for Leases and Events, which are rarely read, and for new objects without a
         // status, which no controller will update. Unfiltered watchers use the stored bytes.
-        let uncached = if keys::is_relaxed(kind) || (replaces.is_none() && kind.subresource("status").is_none()) {
+        let uncached = if keys::is_relaxed(kind)
+            || (replaces.is_none() && kind.subresource("status").is_none())
+        {
             Some(object)
         } else {
             self.lock().pending.insert(buffer_address(value), PendingEntry::Uncommitted(object));
@@ -219,7 +250,11 @@ fn buffer_address(value: &Bytes) -> usize {
 impl CacheState {
     /// Caches an object. Returns the evicted ones, to be dropped after the lock is released.
     #[must_use]
-    fn insert(&mut self, id: CacheKey, decoded: &Arc<DecodedObject>) -> HashMap<CacheKey, Arc<DecodedObject>> {
+    fn insert(
+        &mut self,
+        id: CacheKey,
+        decoded: &Arc<DecodedObject>,
+    ) -> HashMap<CacheKey, Arc<DecodedObject>> {
         if decoded.size > MAX_CACHED_OBJECT_BYTES {
             return HashMap::new();
         }
@@ -258,7 +293,9 @@ impl PendingEntry {
     fn resolve(&mut self, revision: Revision, size: usize, value: &Bytes) -> Arc<DecodedObject> {
         let decoded = match self {
             PendingEntry::Committed(decoded) => return decoded.clone(),
-            PendingEntry::Uncommitted(object) => with_revision(std::mem::take(object), revision, size, Some(value)),
+            PendingEntry::Uncommitted(object) => {
+                with_revision(std::mem::take(object), revision, size, Some(value))
+            }
         };
         *self = PendingEntry::Committed(decoded.clone());
         decoded
@@ -266,10 +303,16 @@ impl PendingEntry {
 }
 
 /// Sets the revision and wraps the object. `value` is its stored encoding.
-fn with_revision(mut object: Value, revision: Revision, size: usize, value: Option<&Bytes>) -> Arc<DecodedObject> {
+fn with_revision(
+    mut object: Value,
+    revision: Revision,
+    size: usize,
+    value: Option<&Bytes>,
+) -> Arc<DecodedObject> {
     keys::set_revision(&mut object, revision);
     // Events of events.k8s.io are stored in the form of the core group.
-    let stored = value.filter(|_| !events::is_events(&object)).map(|value| (value.clone(), revision));
+    let stored =
+        value.filter(|_| !events::is_events(&object)).map(|value| (value.clone(), revision));
     DecodedObject::new(object, size, stored)
 }
 
@@ -295,7 +338,9 @@ impl PendingObject<'_> {
         };
         // Decoding costs as much as the write, so debug builds check only a sample.
         debug_assert!(
-            !revision.is_multiple_of(DEBUG_CHECK_INTERVAL) || keys::is_relaxed(self.kind) || self.decode(key, revision) == decoded.object,
+            !revision.is_multiple_of(DEBUG_CHECK_INTERVAL)
+                || keys::is_relaxed(self.kind)
+                || self.decode(key, revision) == decoded.object,
             "cached object {key} differs from the stored one"
         );
         decoded
@@ -311,14 +356,21 @@ impl PendingObject<'_> {
         };
         let shared_key: Arc<str> = key.into();
         let evicted = state.insert((revision, Arc::clone(&shared_key), self.kind.group), &decoded);
-        let replaced = self.replaces.and_then(|revision| state.mark_superseded((revision, shared_key, self.kind.group)));
+        let replaced = self
+            .replaces
+            .and_then(|revision| state.mark_superseded((revision, shared_key, self.kind.group)));
         drop(state);
         drop((evicted, replaced));
         decoded
     }
 
     fn decode(&self, key: &str, revision: Revision) -> Value {
-        let entry = Entry { key: key.into(), value: self.value.clone(), create_revision: 0, mod_revision: revision };
+        let entry = Entry {
+            key: key.into(),
+            value: self.value.clone(),
+            create_revision: 0,
+            mod_revision: revision,
+        };
         keys::decode(self.kind, &entry).unwrap_or_default()
     }
 
@@ -345,13 +397,20 @@ impl Drop for PendingObject<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use piecework_api::kinds;
     use piecework_json::json;
 
+    use super::*;
+
     fn entry(revision: Revision, padding: usize) -> Entry {
-        let value = json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(padding)}}).to_string();
-        Entry { key: "/core/configmaps/n/a".into(), value: value.into(), create_revision: 1, mod_revision: revision }
+        let value =
+            json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(padding)}}).to_string();
+        Entry {
+            key: "/core/configmaps/n/a".into(),
+            value: value.into(),
+            create_revision: 1,
+            mod_revision: revision,
+        }
     }
 
     #[test]
@@ -368,12 +427,23 @@ mod tests {
             cache.get(kind, &entry(revision, MAX_CACHED_OBJECT_BYTES - 100)).unwrap();
             cache.get(kind, &entry(3, MAX_CACHED_OBJECT_BYTES - 100)).unwrap();
         }
-        let sizes = |generation: &HashMap<CacheKey, Arc<DecodedObject>>| generation.values().map(|decoded| decoded.size).sum::<usize>();
+        let sizes = |generation: &HashMap<CacheKey, Arc<DecodedObject>>| {
+            generation.values().map(|decoded| decoded.size).sum::<usize>()
+        };
         {
             let state = cache.lock();
-            assert!(sizes(&state.newer) + sizes(&state.older) <= CACHE_CAPACITY_BYTES + MAX_CACHED_OBJECT_BYTES);
+            assert!(
+                sizes(&state.newer) + sizes(&state.older)
+                    <= CACHE_CAPACITY_BYTES + MAX_CACHED_OBJECT_BYTES
+            );
             assert_eq!(state.bytes, sizes(&state.newer));
-            let has = |target| state.newer.keys().chain(state.older.keys()).any(|(revision, _, _)| *revision == target);
+            let has = |target| {
+                state
+                    .newer
+                    .keys()
+                    .chain(state.older.keys())
+                    .any(|(revision, _, _)| *revision == target)
+            };
             assert!(has(3) && has(99) && !has(1) && !has(4), "recently used objects stay cached");
         }
         cache.evict_unused();
@@ -387,7 +457,12 @@ mod tests {
         let kind = kinds::by_resource("", "v1", "configmaps").unwrap();
         let cache = DecodeCache::default();
         let (before, after) = (entry(1, 10), entry(2, 20));
-        let mut change = Change { revision: 2, key: before.key.clone(), entry: Some(after.clone()), previous: Some(before.clone()) };
+        let mut change = Change {
+            revision: 2,
+            key: before.key.clone(),
+            entry: Some(after.clone()),
+            previous: Some(before.clone()),
+        };
         let new = cache.get(kind, &after).unwrap();
         // The view of a watcher whose selector matches only the old state.
         let old = cache.last_state(kind, &before, &change, Timestamp::UNIX_EPOCH).unwrap();
@@ -395,19 +470,46 @@ mod tests {
             (old.object["data"]["x"].as_str(), &old.object["metadata"]["resourceVersion"]),
             (Some("y".repeat(10).as_str()), &json!("2"))
         );
-        assert!(Arc::ptr_eq(&new, &cache.get(kind, &after).unwrap()), "the new state is still cached");
-        change = Change { revision: 3, key: before.key.clone(), entry: None, previous: Some(after.clone()) };
+        assert!(
+            Arc::ptr_eq(&new, &cache.get(kind, &after).unwrap()),
+            "the new state is still cached"
+        );
+        change = Change {
+            revision: 3,
+            key: before.key.clone(),
+            entry: None,
+            previous: Some(after.clone()),
+        };
         let deleted = cache.last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap();
-        assert_eq!((&deleted.object["data"], &deleted.object["metadata"]["resourceVersion"]), (&new.object["data"], &json!("3")));
-        assert!(Arc::ptr_eq(&deleted, &cache.last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap()));
+        assert_eq!(
+            (&deleted.object["data"], &deleted.object["metadata"]["resourceVersion"]),
+            (&new.object["data"], &json!("3"))
+        );
+        assert!(Arc::ptr_eq(
+            &deleted,
+            &cache.last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap()
+        ));
     }
 
     #[test]
     fn caches_new_objects_only_if_they_have_a_status() {
         for (plural, is_cached) in [("configmaps", false), ("events", false), ("pods", true)] {
-            let (kind, cache, new_entry) = (kinds::by_resource("", "v1", plural).unwrap(), DecodeCache::default(), entry(7, 10));
-            let decoded = cache.begin_write(kind, &new_entry.value, json!({"metadata": {"name": "a"}})).confirm(&new_entry.key, 7);
-            assert_eq!((meta::resource_version(&decoded.object), cache.get_cached(kind, &new_entry).is_some()), ("7", is_cached), "{plural}");
+            let (kind, cache, new_entry) = (
+                kinds::by_resource("", "v1", plural).unwrap(),
+                DecodeCache::default(),
+                entry(7, 10),
+            );
+            let decoded = cache
+                .begin_write(kind, &new_entry.value, json!({"metadata": {"name": "a"}}))
+                .confirm(&new_entry.key, 7);
+            assert_eq!(
+                (
+                    meta::resource_version(&decoded.object),
+                    cache.get_cached(kind, &new_entry).is_some()
+                ),
+                ("7", is_cached),
+                "{plural}"
+            );
         }
     }
 
@@ -416,7 +518,8 @@ mod tests {
         let kind = kinds::by_resource("", "v1", "configmaps").unwrap();
         let cache = DecodeCache::default();
         let new_entry = entry(7, 10);
-        let object = || keys::decode(kind, &Entry { mod_revision: 0, ..new_entry.clone() }).unwrap();
+        let object =
+            || keys::decode(kind, &Entry { mod_revision: 0, ..new_entry.clone() }).unwrap();
         // The watcher may read the object before or after the writer is acknowledged.
         let pending = cache.begin_write(kind, &new_entry.value, object());
         let seen = cache.get(kind, &new_entry).unwrap();

@@ -14,7 +14,7 @@ use piecework_store::Usage;
 
 use super::Storage;
 use crate::{
-    error::{OVERLOAD_RETRY_SECONDS, ApiResult},
+    error::{ApiResult, OVERLOAD_RETRY_SECONDS},
     identity::{self, Identity, node_name},
 };
 
@@ -52,23 +52,37 @@ pub(crate) enum Growth {
 }
 
 /// Fails with 429 if the store or memory is too full for this write to `key`.
-pub(crate) fn check(storage: &Storage, caller: &Identity, key: &str, growth: Growth) -> ApiResult<()> {
+pub(crate) fn check(
+    storage: &Storage,
+    caller: &Identity,
+    key: &str,
+    growth: Growth,
+) -> ApiResult<()> {
     let (usage, limit) = (storage.store.usage(key.trim_end_matches(|c| c != '/')), limit(storage));
     let hint = "delete unused objects or start the server with a higher";
-    let reject = |message: String| Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into());
+    let reject =
+        |message: String| Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into());
     if !allows(usage, limit, caller, growth) {
         let Usage { total, in_directory } = usage;
         return reject(format!(
-            "the store is full: its objects take {total} bytes ({in_directory} for this kind and namespace), and the limit is {limit}; \
-             {hint} --store-limit"
+            "the store is full: its objects take {total} bytes ({in_directory} for this kind and \
+             namespace), and the limit is {limit}; {hint} --store-limit"
         ));
     }
     let Some(memory) = storage.memory_limit.get() else { return Ok(()) };
     let (total, limit) = ((memory.usage)(), memory.bytes);
-    if allows(Usage { total, in_directory: usage.in_directory.saturating_mul(DECODED_SIZE_FACTOR) }, limit, caller, growth) {
+    if allows(
+        Usage { total, in_directory: usage.in_directory.saturating_mul(DECODED_SIZE_FACTOR) },
+        limit,
+        caller,
+        growth,
+    ) {
         return Ok(());
     }
-    reject(format!("the server's memory is full: it uses {total} bytes, and the limit is {limit}; {hint} --memory-limit"))
+    reject(format!(
+        "the server's memory is full: it uses {total} bytes, and the limit is {limit}; \
+         {hint} --memory-limit"
+    ))
 }
 
 fn allows(usage: Usage, limit: usize, caller: &Identity, growth: Growth) -> bool {
@@ -78,12 +92,15 @@ fn allows(usage: Usage, limit: usize, caller: &Identity, growth: Growth) -> bool
     }
     let within_reserve = usage.total - limit < limit / RESERVE_DIVISOR;
     let is_small_collection = usage.in_directory < limit / SMALL_COLLECTION_DIVISOR;
-    let is_component = caller.user.starts_with(COMPONENT_USER_PREFIX) || node_name(caller).is_some();
+    let is_component =
+        caller.user.starts_with(COMPONENT_USER_PREFIX) || node_name(caller).is_some();
     match growth {
         // Components need their Leases and Nodes in order to clean up.
         Growth::NewObject if is_component => within_reserve || is_small_collection,
         Growth::LargerObject(_) if is_component => true,
-        Growth::LargerObject(bytes) if bytes <= SMALL_GROWTH_BYTES => within_reserve || identity::is_superuser(caller),
+        Growth::LargerObject(bytes) if bytes <= SMALL_GROWTH_BYTES => {
+            within_reserve || identity::is_superuser(caller)
+        }
         Growth::NewObject | Growth::LargerObject(_) => within_reserve && is_small_collection,
     }
 }
@@ -94,14 +111,29 @@ fn limit(storage: &Storage) -> usize {
 
 /// Returns usage and limits in the Prometheus text format.
 pub(crate) fn metrics(storage: &Storage) -> String {
-    let gauge = |name: &str, help: &str, bytes: usize| piecework_telemetry::metrics::encode_gauge(name, help, bytes as u64);
+    let gauge = |name: &str, help: &str, bytes: usize| {
+        piecework_telemetry::metrics::encode_gauge(name, help, bytes as u64)
+    };
     let memory = storage.memory_limit.get().map(|memory| {
-        gauge("piecework_memory_bytes", "Process memory, excluding file-backed pages", (memory.usage)())
-            + &gauge("piecework_memory_limit_bytes", "Memory usage at which writes are restricted", memory.bytes)
+        gauge(
+            "piecework_memory_bytes",
+            "Process memory, excluding file-backed pages",
+            (memory.usage)(),
+        ) + &gauge(
+            "piecework_memory_limit_bytes",
+            "Memory usage at which writes are restricted",
+            memory.bytes,
+        )
     });
-    gauge("piecework_store_bytes", "Total size of the stored objects", storage.store.usage("").total)
-        + &gauge("piecework_store_limit_bytes", "Store size at which writes are restricted", limit(storage))
-        + &memory.unwrap_or_default()
+    gauge(
+        "piecework_store_bytes",
+        "Total size of the stored objects",
+        storage.store.usage("").total,
+    ) + &gauge(
+        "piecework_store_limit_bytes",
+        "Store size at which writes are restricted",
+        limit(storage),
+    ) + &memory.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -120,8 +152,13 @@ mod tests {
     fn allows_writes_beyond_limit_by_caller_and_growth() {
         // Nearly full; within the reserve; beyond the reserve. The last two each with a small and a
         // large collection.
-        let states = [(6399, 6399), (6400, 99), (7999, 100), (8000, 0), (8000, 100)].map(|(total, in_directory)| Usage { total, in_directory });
-        let growths = [Growth::NewObject, Growth::LargerObject(SMALL_GROWTH_BYTES), Growth::LargerObject(SMALL_GROWTH_BYTES + 1)];
+        let states = [(6399, 6399), (6400, 99), (7999, 100), (8000, 0), (8000, 100)]
+            .map(|(total, in_directory)| Usage { total, in_directory });
+        let growths = [
+            Growth::NewObject,
+            Growth::LargerObject(SMALL_GROWTH_BYTES),
+            Growth::LargerObject(SMALL_GROWTH_BYTES + 1),
+        ];
         let rows = [
             (Identity::new("admin", &["system:masters"]), ["yy---", "yyyyy", "yy---"]),
             (Identity::new("system:serviceaccount:piecework:x", &[]), ["yy---", "yyy--", "yy---"]),
@@ -130,7 +167,12 @@ mod tests {
             (Identity::server(), ["yyyyy"; 3]),
         ];
         for (caller, expected) in rows {
-            let decisions = |growth| String::from_iter(states.map(|usage| if allows(usage, 6400, &caller, growth) { 'y' } else { '-' }));
+            let decisions = |growth| {
+                String::from_iter(
+                    states
+                        .map(|usage| if allows(usage, 6400, &caller, growth) { 'y' } else { '-' }),
+                )
+            };
             assert_eq!(growths.map(decisions), expected, "{}", caller.user);
         }
     }
@@ -147,9 +189,19 @@ mod tests {
         server.merge(&large, &data(10_000)).await.expect(200);
 
         let rejected = server.post(CONFIGMAPS, &configmap("new", json!({}))).await;
-        assert!(rejected.expect(429)["message"].as_str().is_some_and(|message| message.contains("--store-limit")));
+        assert!(
+            rejected.expect(429)["message"]
+                .as_str()
+                .is_some_and(|message| message.contains("--store-limit"))
+        );
         assert_eq!(rejected.headers["retry-after"], "1");
-        assert!(server.get("/metrics").await.text.contains(&format!("\npiecework_store_limit_bytes {limit}\n")));
+        assert!(
+            server
+                .get("/metrics")
+                .await
+                .text
+                .contains(&format!("\npiecework_store_limit_bytes {limit}\n"))
+        );
         server.post(JOBS, &job("other-kind")).await.expect(201);
 
         server.merge(&small, &data(2 * SMALL_GROWTH_BYTES)).await.expect(429);
@@ -164,14 +216,31 @@ mod tests {
         let (server, usage) = (server().await, Arc::new(AtomicUsize::new(0)));
         server.post(CONFIGMAPS, &configmap("old", json!({}))).await.expect(201);
         let shared = Arc::clone(&usage);
-        server.api.limit_memory(MemoryLimit { bytes: LIMIT, usage: Box::new(move || shared.load(Ordering::Relaxed)) });
+        server.api.limit_memory(MemoryLimit {
+            bytes: LIMIT,
+            usage: Box::new(move || shared.load(Ordering::Relaxed)),
+        });
         // (memory usage, status codes for a populated and an empty collection)
-        for (bytes, codes) in [(2 * LIMIT, [429, 429]), (LIMIT, [429, 201]), (LIMIT - 1, [201, 201])] {
+        for (bytes, codes) in
+            [(2 * LIMIT, [429, 429]), (LIMIT, [429, 201]), (LIMIT - 1, [201, 201])]
+        {
             usage.store(bytes, Ordering::Relaxed);
-            let response = server.post(CONFIGMAPS, &configmap("new", json!({}))).await.expect(codes[0]);
-            assert!(response["message"].as_str().is_none_or(|message| message.ends_with("--memory-limit")), "{response}");
+            let response =
+                server.post(CONFIGMAPS, &configmap("new", json!({}))).await.expect(codes[0]);
+            assert!(
+                response["message"]
+                    .as_str()
+                    .is_none_or(|message| message.ends_with("--memory-limit")),
+                "{response}"
+            );
             server.post(JOBS, &job(&format!("at-{bytes}"))).await.expect(codes[1]);
-            assert!(server.get("/metrics").await.text.contains(&format!("\npiecework_memory_bytes {bytes}\n")));
+            assert!(
+                server
+                    .get("/metrics")
+                    .await
+                    .text
+                    .contains(&format!("\npiecework_memory_bytes {bytes}\n"))
+            );
         }
     }
 }

@@ -33,11 +33,22 @@ impl ContinueToken {
     }
 
     pub(crate) fn decode(text: &str) -> ApiResult<Self> {
-        let invalid = |reason: &str| Status::bad_request(format!("invalid continue token: continue key is not valid: {reason}"));
-        let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|error| invalid(&format_base64_error(text, &error)))?;
-        let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|error| invalid(&error.to_string()))?;
+        let invalid = |reason: &str| {
+            Status::bad_request(format!(
+                "invalid continue token: continue key is not valid: {reason}"
+            ))
+        };
+        let bytes = URL_SAFE_NO_PAD
+            .decode(text.trim_end_matches('='))
+            .map_err(|error| invalid(&format_base64_error(text, &error)))?;
+        let token: ContinueToken =
+            serde_json::from_slice(&bytes).map_err(|error| invalid(&error.to_string()))?;
         if token.v != VERSION {
-            return Err(invalid(&format!("server does not recognize this encoded version {}", token.v)).into());
+            return Err(invalid(&format!(
+                "server does not recognize this encoded version {}",
+                token.v
+            ))
+            .into());
         }
         if token.start.is_empty() {
             return Err(invalid("encoded start key empty (version meta.k8s.io/v1)").into());
@@ -61,12 +72,22 @@ mod tests {
         for (bad, reason) in [
             ("!!", "illegal base64 data at input byte 0"),
             ("e30", "server does not recognize this encoded version "),
-            (&URL_SAFE_NO_PAD.encode(r#"{"v":"x","rv":1,"start":"a"}"#), "server does not recognize this encoded version x"),
-            (&URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v1","rv":1}"#), "encoded start key empty (version meta.k8s.io/v1)"),
+            (
+                &URL_SAFE_NO_PAD.encode(r#"{"v":"x","rv":1,"start":"a"}"#),
+                "server does not recognize this encoded version x",
+            ),
+            (
+                &URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v1","rv":1}"#),
+                "encoded start key empty (version meta.k8s.io/v1)",
+            ),
             (&ContinueToken::new(1, "../x").encode(), "../x"),
         ] {
             let error = ContinueToken::decode(bad).unwrap_err().to_string();
-            assert_eq!(error, format!("invalid continue token: continue key is not valid: {reason}"), "{bad}");
+            assert_eq!(
+                error,
+                format!("invalid continue token: continue key is not valid: {reason}"),
+                "{bad}"
+            );
         }
         assert!(ContinueToken::decode("").is_err());
     }

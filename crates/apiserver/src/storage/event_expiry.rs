@@ -12,7 +12,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use piecework_api::kinds;
 use piecework_json::fields_of;
-use piecework_store::{Entry, Error as StoreError, Expect, Usage, Op, Transaction};
+use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction, Usage};
 use serde::Deserialize;
 
 use super::{Storage, deletion::MAX_CONCURRENT_DELETIONS, keys};
@@ -39,7 +39,10 @@ pub(crate) fn spawn(storage: &Arc<Storage>) {
             tokio::time::sleep(EVENT_EXPIRY_INTERVAL).await;
             let Some(storage) = weak.upgrade() else { return };
             if !last.as_ref().is_some_and(|last| last.is_current(&storage, storage.now())) {
-                last = expire(&storage, storage.now()).await.inspect_err(|error| tracing::warn!(%error, "failed to delete expired events")).ok();
+                last = expire(&storage, storage.now())
+                    .await
+                    .inspect_err(|error| tracing::warn!(%error, "failed to delete expired events"))
+                    .ok();
             }
         }
     });
@@ -70,10 +73,16 @@ fn prefix() -> String {
 /// Deletes expired and excess Events.
 pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep> {
     let prefix = prefix();
-    let mut sweep = Sweep { deleted: 0, usage: storage.store.usage(&prefix), next_expiry: after_time_to_live(now) };
+    let mut sweep = Sweep {
+        deleted: 0,
+        usage: storage.store.usage(&prefix),
+        next_expiry: after_time_to_live(now),
+    };
     let events = storage.store.list(&prefix, None, 0, None).await?.entries;
     let check_orphans = events.len() > MAX_ORPHANED_EVENTS;
-    let is_orphaned = |event: &Entry| check_orphans && involved_key(&event.value).is_some_and(|key| storage.store.size(&key) == 0);
+    let is_orphaned = |event: &Entry| {
+        check_orphans && involved_key(&event.value).is_some_and(|key| storage.store.size(&key) == 0)
+    };
     let (orphaned, mut events): (Vec<_>, Vec<_>) = events.into_iter().partition(is_orphaned);
     let (mut surplus, orphaned) = split_surplus(orphaned, &prefix, MAX_ORPHANED_EVENTS);
     events.extend(orphaned);
@@ -82,7 +91,9 @@ pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep
     let surplus_count = surplus.len();
     let (mut deletions, mut unexpired) = (Vec::new(), 0);
     for (index, entry) in surplus.into_iter().chain(rest).enumerate() {
-        if let Some(expiry) = (index >= surplus_count).then(|| expiry(&entry.value)).filter(|expiry| now <= *expiry) {
+        if let Some(expiry) =
+            (index >= surplus_count).then(|| expiry(&entry.value)).filter(|expiry| now <= *expiry)
+        {
             sweep.next_expiry = sweep.next_expiry.min(expiry);
             unexpired += 1;
             if unexpired == MAX_UNEXPIRED_EVENTS_SCANNED {
@@ -94,7 +105,12 @@ pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep
     }
     for batch in deletions.chunks(MAX_CONCURRENT_DELETIONS) {
         // One transaction each, so that a concurrently updated Event does not block the others.
-        for result in join_all(batch.iter().map(|op| storage.store.commit(Transaction { ops: vec![op.clone()], relaxed: true }))).await {
+        for result in
+            join_all(batch.iter().map(|op| {
+                storage.store.commit(Transaction { ops: vec![op.clone()], relaxed: true })
+            }))
+            .await
+        {
             match result {
                 Ok(_) => sweep.deleted += 1,
                 Err(StoreError::Conflict { .. }) => {}
@@ -153,7 +169,8 @@ fn involved_key(stored: &[u8]) -> Option<String> {
         namespace: Option<&'a str>,
         name: &'a str,
     }
-    let (_, text) = fields_of(str::from_utf8(stored).ok()?).find(|(name, _)| *name == "involvedObject")?;
+    let (_, text) =
+        fields_of(str::from_utf8(stored).ok()?).find(|(name, _)| *name == "involvedObject")?;
     let Reference { api_version, kind, namespace, name } = serde_json::from_str(text).ok()?;
     Some(keys::object(kinds::by_kind(api_version, kind)?, namespace, name))
 }
@@ -186,8 +203,10 @@ struct Metadata<'a> {
 fn expiry(stored: &[u8]) -> Timestamp {
     let event: Times<'_> = serde_json::from_slice(stored).unwrap_or_default();
     let observed = event.series.and_then(|series| series.last_observed_time);
-    let times = [event.last_timestamp, observed, event.event_time, event.metadata.creation_timestamp];
-    let newest = times.into_iter().flatten().filter_map(|time| time.parse::<Timestamp>().ok()).max();
+    let times =
+        [event.last_timestamp, observed, event.event_time, event.metadata.creation_timestamp];
+    let newest =
+        times.into_iter().flatten().filter_map(|time| time.parse::<Timestamp>().ok()).max();
     newest.map_or(Timestamp::MAX, after_time_to_live)
 }
 
@@ -208,14 +227,23 @@ mod tests {
     async fn sweep_is_current_until_expiry_or_store_change() {
         let server = server().await;
         let (storage, created_at) = (&server.api.storage, server.api.storage.now());
-        let sweep = async || expire(storage, created_at + EVENT_TIME_TO_LIVE / 2).await.expect("sweep events");
+        let sweep = async || {
+            expire(storage, created_at + EVENT_TIME_TO_LIVE / 2).await.expect("sweep events")
+        };
         server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
         let first = sweep().await;
-        let involved = json!({"apiVersion": "v1", "kind": "ConfigMap", "namespace": "default", "name": "a"});
-        server.post(EVENTS, &json!({"metadata": {"name": "e"}, "involvedObject": involved})).await.expect(201);
+        let involved =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "namespace": "default", "name": "a"});
+        server
+            .post(EVENTS, &json!({"metadata": {"name": "e"}, "involvedObject": involved}))
+            .await
+            .expect(201);
         assert!(!first.is_current(storage, created_at));
         let (second, end) = (sweep().await, created_at + EVENT_TIME_TO_LIVE);
-        assert!(second.is_current(storage, end - EVENT_EXPIRY_INTERVAL) && !second.is_current(storage, end + EVENT_EXPIRY_INTERVAL));
+        assert!(
+            second.is_current(storage, end - EVENT_EXPIRY_INTERVAL)
+                && !second.is_current(storage, end + EVENT_EXPIRY_INTERVAL)
+        );
         server.delete(&format!("{CONFIGMAPS}/a"), None).await.expect(200);
         assert!(!second.is_current(storage, created_at));
     }
@@ -229,8 +257,15 @@ mod tests {
         let oldest = [("ConfigMap", "stays"), ("Unknown", "foreign")];
         let many = std::iter::repeat_n(("ConfigMap", "goes"), MAX_ORPHANED_EVENTS + 2);
         for (index, (kind, name)) in oldest.into_iter().chain(many).enumerate() {
-            let involved = json!({"apiVersion": "v1", "kind": kind, "namespace": "default", "name": name});
-            server.post(EVENTS, &json!({"metadata": {"name": format!("e{index}")}, "involvedObject": involved})).await.expect(201);
+            let involved =
+                json!({"apiVersion": "v1", "kind": kind, "namespace": "default", "name": name});
+            server
+                .post(
+                    EVENTS,
+                    &json!({"metadata": {"name": format!("e{index}")}, "involvedObject": involved}),
+                )
+                .await
+                .expect(201);
         }
         let storage = &server.api.storage;
         assert_eq!(expire(storage, storage.now()).await.ok().map(|sweep| sweep.deleted), Some(0));
@@ -251,10 +286,14 @@ mod tests {
         };
         let quiet = (0..10).map(|revision| ("quiet", revision));
         let busy = (10..10 + 2 * MAX_EVENTS).map(|revision| ("busy", revision));
-        let (surplus, rest) = split_surplus(quiet.chain(busy).map(event).collect(), "/core/events/", MAX_EVENTS);
+        let (surplus, rest) =
+            split_surplus(quiet.chain(busy).map(event).collect(), "/core/events/", MAX_EVENTS);
         assert_eq!((surplus.len(), rest.len()), (MAX_EVENTS + 10, MAX_EVENTS));
         assert!(surplus.iter().all(|event| event.key.contains("/busy/")));
-        assert_eq!(surplus.last().map(|event| &*event.key), Some(format!("/core/events/busy/{}", MAX_EVENTS + 19)).as_deref());
+        assert_eq!(
+            surplus.last().map(|event| &*event.key),
+            Some(format!("/core/events/busy/{}", MAX_EVENTS + 19)).as_deref()
+        );
         let within_limit = (0..MAX_EVENTS).map(|revision| ("busy", revision)).map(event).collect();
         assert!(split_surplus(within_limit, "/core/events/", MAX_EVENTS).0.is_empty());
     }
@@ -267,11 +306,18 @@ mod tests {
             (format!(r#","lastTimestamp":{old},"eventTime":null,"series":null"#), true),
             (format!(r#","lastTimestamp":{new}"#), false),
             (format!(r#","eventTime":{new}"#), false),
-            (format!(r#","eventTime":{old},"series":{{"count":2,"lastObservedTime":{new}}}"#), false),
+            (
+                format!(r#","eventTime":{old},"series":{{"count":2,"lastObservedTime":{new}}}"#),
+                false,
+            ),
         ];
         for (times, is_expired) in rows {
             let event = format!(r#"{{"metadata":{{"creationTimestamp":{old}}}{times}}}"#);
-            assert_eq!(expiry(event.as_bytes()) < "2026-01-01T01:30:00Z".parse().expect("valid timestamp"), is_expired, "{event}");
+            assert_eq!(
+                expiry(event.as_bytes()) < "2026-01-01T01:30:00Z".parse().expect("valid timestamp"),
+                is_expired,
+                "{event}"
+            );
         }
     }
 

@@ -18,9 +18,12 @@ pub(crate) fn collection(kind: &Kind, namespace: Option<&str>) -> String {
 
 pub(crate) fn object(kind: &Kind, namespace: Option<&str>, name: &str) -> String {
     // Events of both groups are the same objects.
-    let group = if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { kind.group };
+    let group =
+        if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { kind.group };
     match namespace {
-        Some(namespace) if kind.namespaced() => ["/", group, "/", kind.plural, "/", namespace, "/", name].concat(),
+        Some(namespace) if kind.namespaced() => {
+            ["/", group, "/", kind.plural, "/", namespace, "/", name].concat()
+        }
         _ => ["/", group, "/", kind.plural, "/", name].concat(),
     }
 }
@@ -37,7 +40,11 @@ pub(crate) fn encode(object: &Value) -> Bytes {
 
 /// Like `encode`, but reuses the unchanged parts of the `previous` version.
 pub(crate) fn encode_incremental(object: &Value, previous: Option<PreviousVersion<'_>>) -> Bytes {
-    if events::is_events(object) { encode_unversioned(&events::to_core(object.clone()), None) } else { encode_unversioned(object, previous) }
+    if events::is_events(object) {
+        encode_unversioned(&events::to_core(object.clone()), None)
+    } else {
+        encode_unversioned(object, previous)
+    }
 }
 
 /// Maximum stored size to which a request can create or grow an object. It exceeds the body limit
@@ -46,20 +53,30 @@ pub const MAX_OBJECT_BYTES: usize = 8 << 20;
 
 /// Fails with 413 if `bytes` exceeds both the limit and the object's `previous_size`.
 pub(crate) fn check_size(bytes: Bytes, previous_size: usize) -> ApiResult<Bytes> {
-    if bytes.len() > MAX_OBJECT_BYTES.max(previous_size) { Err(Status::too_large(MAX_OBJECT_BYTES).into()) } else { Ok(bytes) }
+    if bytes.len() > MAX_OBJECT_BYTES.max(previous_size) {
+        Err(Status::too_large(MAX_OBJECT_BYTES).into())
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// Adds the resourceVersion and a newline to the output of `encode`. Returns `None` if `stored` has
 /// a different layout.
 pub(crate) fn with_version(stored: &[u8], revision: Revision) -> Option<Bytes> {
     let (before, after) = split_at_metadata(stored)?;
-    Some([before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after, b"\n"].concat().into())
+    Some(
+        [before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after, b"\n"]
+            .concat()
+            .into(),
+    )
 }
 
 /// Like `with_version`, but appends to `out` without a newline.
 pub(crate) fn write_versioned(out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> Option<()> {
     let (before, after) = split_at_metadata(stored)?;
-    [before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after].iter().for_each(|part| out.extend_from_slice(part));
+    [before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after]
+        .iter()
+        .for_each(|part| out.extend_from_slice(part));
     Some(())
 }
 
@@ -70,7 +87,8 @@ pub(crate) fn split_at_metadata(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     const METADATA: &[u8] = b"\"metadata\":{";
     // Only `kind` and `apiVersion` precede it, and their values contain no quotes.
     let head = stored.get(..HEAD_BYTES.min(stored.len()))?;
-    let offset = head.windows(METADATA.len()).position(|window| window == METADATA)? + METADATA.len();
+    let offset =
+        head.windows(METADATA.len()).position(|window| window == METADATA)? + METADATA.len();
     let (before, after) = stored.split_at(offset);
     (before.starts_with(b"{\"kind\":") && after.starts_with(b"\"")).then_some((before, after))
 }
@@ -83,8 +101,9 @@ const REVISION: [&str; 2] = ["metadata", "resourceVersion"];
 
 /// Decodes an entry, applies defaults and sets its resourceVersion.
 pub(crate) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
-    let mut object = piecework_json::from_slice(&entry.value)
-        .map_err(|error| Status::internal(format!("failed to parse stored object {}: {error}", entry.key)))?;
+    let mut object = piecework_json::from_slice(&entry.value).map_err(|error| {
+        Status::internal(format!("failed to parse stored object {}: {error}", entry.key))
+    })?;
     if kind.group == events::GROUP {
         object = events::to_events(object);
     }
@@ -108,13 +127,22 @@ pub(crate) fn eq_ignoring_version(left: &Value, right: &Value) -> bool {
 }
 
 fn eq_ignoring(left: &Value, right: &Value, path: &[&str]) -> bool {
-    let (Some(left), Some(right), Some((first, rest))) = (left.as_object(), right.as_object(), path.split_first()) else {
+    let (Some(left), Some(right), Some((first, rest))) =
+        (left.as_object(), right.as_object(), path.split_first())
+    else {
         return path.is_empty() || left == right;
     };
     let count_others = |fields: &Map| fields.len() - usize::from(fields.contains_key(first));
     count_others(left) == count_others(right)
-        && left.iter().filter(|(name, _)| name != first).all(|(name, value)| right.get(name) == Some(value))
-        && eq_ignoring(left.get(first).unwrap_or(&Value::Null), right.get(first).unwrap_or(&Value::Null), rest)
+        && left
+            .iter()
+            .filter(|(name, _)| name != first)
+            .all(|(name, value)| right.get(name) == Some(value))
+        && eq_ignoring(
+            left.get(first).unwrap_or(&Value::Null),
+            right.get(first).unwrap_or(&Value::Null),
+            rest,
+        )
 }
 
 /// Returns whether writes of this kind may be acknowledged before they are synced. This applies to
@@ -126,9 +154,10 @@ pub(crate) fn is_relaxed(kind: &Kind) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use piecework_api::kinds;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn builds_keys_and_ignores_resource_version() {
@@ -139,20 +168,47 @@ mod tests {
         assert_eq!(object(nodes, None, "x"), "/core/nodes/x");
         let bytes = encode(&json!({"metadata": {"name": "p", "resourceVersion": "5"}}));
         assert_eq!(&bytes[..], br#"{"metadata":{"name":"p"}}"#);
-        assert!(eq_ignoring_version(&json!({"metadata": {"resourceVersion": "1"}}), &json!({"metadata": {}})));
-        assert!(!eq_ignoring_version(&json!({"metadata": {"name": "a"}}), &json!({"metadata": {}})));
+        assert!(eq_ignoring_version(
+            &json!({"metadata": {"resourceVersion": "1"}}),
+            &json!({"metadata": {}})
+        ));
+        assert!(!eq_ignoring_version(
+            &json!({"metadata": {"name": "a"}}),
+            &json!({"metadata": {}})
+        ));
         assert!(!eq_ignoring_version(&json!({"metadata": {"name": "a"}}), &json!({"spec": {}})));
-        assert!(!eq_ignoring_version(&json!({"metadata": {}, "spec": {"a": 1}}), &json!({"metadata": {}, "spec": {"a": 2}})));
-        assert!(eq_ignoring_version(&json!({"metadata": {"resourceVersion": "1"}, "a": 1}), &json!({"a": 1, "metadata": {"resourceVersion": "2"}})));
+        assert!(!eq_ignoring_version(
+            &json!({"metadata": {}, "spec": {"a": 1}}),
+            &json!({"metadata": {}, "spec": {"a": 2}})
+        ));
+        assert!(eq_ignoring_version(
+            &json!({"metadata": {"resourceVersion": "1"}, "a": 1}),
+            &json!({"a": 1, "metadata": {"resourceVersion": "2"}})
+        ));
     }
 
     #[test]
     fn splices_version_into_stored_bytes() {
-        let object = json!({"data": {"\"metadata\":{": "x"}, "kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "resourceVersion": "3"}});
+        let object = json!({
+            "data": {"\"metadata\":{": "x"},
+            "kind": "ConfigMap",
+            "apiVersion": "v1",
+            "metadata": {"name": "a", "resourceVersion": "3"},
+        });
         let stored = encode(&object);
-        assert!(stored.starts_with(br#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"a"}"#));
-        assert_eq!(serde_json::from_slice::<Value>(&with_version(&stored, 3).unwrap()).unwrap(), object);
-        for other in [r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"}}"#, r#"{"kind":"Pod","metadata":{}}"#, "{}", ""] {
+        assert!(
+            stored.starts_with(br#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"a"}"#)
+        );
+        assert_eq!(
+            serde_json::from_slice::<Value>(&with_version(&stored, 3).unwrap()).unwrap(),
+            object
+        );
+        for other in [
+            r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"}}"#,
+            r#"{"kind":"Pod","metadata":{}}"#,
+            "{}",
+            "",
+        ] {
             assert_eq!(with_version(other.as_bytes(), 3), None, "{other}");
         }
     }

@@ -24,11 +24,17 @@ impl<'a> ListItem<'a> {
     }
 
     fn is_current(&self) -> bool {
-        self.entry.mod_revision > self.storage.startup_revision && !KindStrategy::for_kind(self.kind).converted_on_read
+        self.entry.mod_revision > self.storage.startup_revision
+            && !KindStrategy::for_kind(self.kind).converted_on_read
     }
 
     /// Returns the item if it matches the selectors.
-    pub(crate) fn if_matching(storage: &'a Storage, kind: &'a Kind, entry: &'a Entry, options: &ListOptions) -> ApiResult<Option<Self>> {
+    pub(crate) fn if_matching(
+        storage: &'a Storage,
+        kind: &'a Kind,
+        entry: &'a Entry,
+        options: &ListOptions,
+    ) -> ApiResult<Option<Self>> {
         if options.selects_all() {
             return Ok(Some(ListItem { storage, kind, entry, decoded: None }));
         }
@@ -41,7 +47,12 @@ impl<'a> ListItem<'a> {
             return Ok(matches.then_some(item));
         }
         let object = storage.decoded.peek(kind, entry)?;
-        Ok(options.matches(kind, &object).then_some(ListItem { storage, kind, entry, decoded: Some(object) }))
+        Ok(options.matches(kind, &object).then_some(ListItem {
+            storage,
+            kind,
+            entry,
+            decoded: Some(object),
+        }))
     }
 
     pub(crate) fn into_object(self) -> ApiResult<Value> {
@@ -51,10 +62,13 @@ impl<'a> ListItem<'a> {
     /// Appends the object as compact JSON without a newline.
     pub(crate) fn write_json(self, out: &mut Vec<u8>) -> ApiResult<()> {
         let (kind, entry, start) = (self.kind, self.entry, out.len());
-        if self.is_current() && keys::write_versioned(out, &entry.value, entry.mod_revision).is_some() {
+        if self.is_current()
+            && keys::write_versioned(out, &entry.value, entry.mod_revision).is_some()
+        {
             debug_assert!(
                 !entry.mod_revision.is_multiple_of(DEBUG_CHECK_INTERVAL)
-                    || serde_json::from_slice::<Value>(&out[start..]).ok() == keys::decode(kind, entry).ok(),
+                    || serde_json::from_slice::<Value>(&out[start..]).ok()
+                        == keys::decode(kind, entry).ok(),
                 "stored bytes of {} differ from the decoded object",
                 entry.key
             );

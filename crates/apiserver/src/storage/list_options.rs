@@ -47,7 +47,8 @@ impl ListOptions {
     }
 
     pub(crate) fn matches(&self, kind: &Kind, object: &Value) -> bool {
-        self.labels.matches(object["metadata"]["labels"].as_object()) && self.fields.matches(kind, object)
+        self.labels.matches(object["metadata"]["labels"].as_object())
+            && self.fields.matches(kind, object)
     }
 
     /// Like `matches`, but decodes only the fields that the selectors read. `text` must be a fully
@@ -58,9 +59,12 @@ impl ListOptions {
         let (text, mut parts) = (str::from_utf8(text).ok()?, Value::Null);
         for pointer in pointers {
             let names = || pointer.split('/').skip(1);
-            let field = |object, name| fields_of(object).find(|(key, _)| *key == name).map(|(_, value)| value);
+            let field = |object, name| {
+                fields_of(object).find(|(key, _)| *key == name).map(|(_, value)| value)
+            };
             if let Some(part) = names().try_fold(text, field) {
-                *names().fold(&mut parts, |parent, name| &mut parent[name]) = piecework_json::from_slice(part.as_bytes()).ok()?;
+                *names().fold(&mut parts, |parent, name| &mut parent[name]) =
+                    piecework_json::from_slice(part.as_bytes()).ok()?;
             }
         }
         Some(self.matches(kind, &parts))
@@ -68,7 +72,8 @@ impl ListOptions {
 }
 
 pub(crate) fn parse(query: &Query, kind: &Kind, purpose: Purpose) -> ApiResult<ListOptions> {
-    let mut options = ListOptions { bookmarks: query.flag("allowWatchBookmarks"), ..ListOptions::default() };
+    let mut options =
+        ListOptions { bookmarks: query.flag("allowWatchBookmarks"), ..ListOptions::default() };
     if let Some(text) = query.non_empty("labelSelector") {
         options.labels = LabelSelector::parse(text)?;
     }
@@ -79,9 +84,12 @@ pub(crate) fn parse(query: &Query, kind: &Kind, purpose: Purpose) -> ApiResult<L
     if let Some(text) = query.non_empty("resourceVersion") {
         options.revision = Some(revisions::parse(text)?);
     }
-    options.limit = query.integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
-    options.timeout_seconds =
-        query.integer("timeoutSeconds")?.and_then(|seconds| u64::try_from(seconds).ok()).filter(|seconds| *seconds > 0);
+    options.limit =
+        query.integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
+    options.timeout_seconds = query
+        .integer("timeoutSeconds")?
+        .and_then(|seconds| u64::try_from(seconds).ok())
+        .filter(|seconds| *seconds > 0);
     options.send_initial_events = query.boolean("sendInitialEvents");
     let version_match = query.non_empty("resourceVersionMatch");
     options.version_match = match version_match {
@@ -100,7 +108,10 @@ pub(crate) fn parse(query: &Query, kind: &Kind, purpose: Purpose) -> ApiResult<L
     }
     if let Some(token) = token.filter(|_| purpose == Purpose::List) {
         if options.revision.is_some_and(|revision| revision > 0) {
-            return Err(Status::bad_request("specifying resource version is not allowed when using continue").into());
+            return Err(Status::bad_request(
+                "specifying resource version is not allowed when using continue",
+            )
+            .into());
         }
         options.token = Some(ContinueToken::decode(token)?);
     }
@@ -109,40 +120,71 @@ pub(crate) fn parse(query: &Query, kind: &Kind, purpose: Purpose) -> ApiResult<L
 
 const MATCH: &str = "resourceVersionMatch";
 
-fn check_list(options: &ListOptions, version_match: Option<&str>, continued: bool, errors: &mut Vec<FieldError>) {
+fn check_list(
+    options: &ListOptions,
+    version_match: Option<&str>,
+    continued: bool,
+    errors: &mut Vec<FieldError>,
+) {
     if let Some(text) = version_match {
         if options.revision.is_none() {
-            errors.push(FieldError::forbidden(MATCH, "resourceVersionMatch is forbidden unless resourceVersion is provided"));
+            errors.push(FieldError::forbidden(
+                MATCH,
+                "resourceVersionMatch is forbidden unless resourceVersion is provided",
+            ));
         }
         if continued {
-            errors.push(FieldError::forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided"));
+            errors.push(FieldError::forbidden(
+                MATCH,
+                "resourceVersionMatch is forbidden when continue is provided",
+            ));
         }
         if options.version_match.is_none() {
             errors.push(FieldError::not_supported(MATCH, text, &["Exact", "NotOlderThan", ""]));
         }
         if options.version_match == Some(VersionMatch::Exact) && options.revision == Some(0) {
-            errors.push(FieldError::forbidden(MATCH, "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\""));
+            errors.push(FieldError::forbidden(
+                MATCH,
+                "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
+            ));
         }
     }
     if options.send_initial_events.is_some() {
-        errors.push(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
+        errors.push(FieldError::forbidden(
+            "sendInitialEvents",
+            "sendInitialEvents is forbidden for list",
+        ));
     }
 }
 
-fn check_watch(options: &ListOptions, version_match: Option<&str>, continued: bool, errors: &mut Vec<FieldError>) {
+fn check_watch(
+    options: &ListOptions,
+    version_match: Option<&str>,
+    continued: bool,
+    errors: &mut Vec<FieldError>,
+) {
     let not_older = options.version_match == Some(VersionMatch::NotOlderThan);
     if options.send_initial_events.is_some() && !not_older {
-        errors.push(FieldError::forbidden(MATCH, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan"));
+        errors.push(FieldError::forbidden(
+            MATCH,
+            "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+        ));
     }
     let Some(text) = version_match else { return };
     if options.send_initial_events.is_none() {
-        errors.push(FieldError::forbidden(MATCH, "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided"));
+        errors.push(FieldError::forbidden(
+            MATCH,
+            "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+        ));
     }
     if !not_older {
         errors.push(FieldError::not_supported(MATCH, text, &["NotOlderThan"]));
     }
     if continued {
-        errors.push(FieldError::forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided"));
+        errors.push(FieldError::forbidden(
+            MATCH,
+            "resourceVersionMatch is forbidden when continue is provided",
+        ));
     }
 }
 
@@ -156,21 +198,32 @@ mod tests {
     fn raw_and_decoded_matching_agree() {
         let kind = piecework_api::kinds::by_kind("v1", "Pod").unwrap();
         let pod = json!({
-            "metadata": {"annotations": {"status": "\"phase\":\"Failed\""}, "labels": {"phase": "Failed"}, "name": "p"},
+            "metadata": {
+                "annotations": {"status": "\"phase\":\"Failed\""},
+                "labels": {"phase": "Failed"},
+                "name": "p",
+            },
             "spec": {"containers": [{"name": "}"}], "hostNetwork": true},
             "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}]},
         });
         for (query, expected) in [
             ("fieldSelector=status.phase!=Succeeded,status.phase!=Failed", true),
             ("fieldSelector=status.phase=Failed", false),
-            ("fieldSelector=spec.nodeName=,spec.hostNetwork=true,status.podIPs=10.0.0.1,metadata.name=p", true),
+            (
+                "fieldSelector=spec.nodeName=,spec.hostNetwork=true,status.podIPs=10.0.0.1,metadata.name=p",
+                true,
+            ),
             ("fieldSelector=spec.nodeName!=", false),
             ("labelSelector=phase,!app&fieldSelector=metadata.name!=q", true),
             ("labelSelector=phase!=Failed", false),
         ] {
             let options = parse(&Query::parse(Some(query)), kind, Purpose::List).unwrap();
             let raw_result = options.matches_raw(kind, &crate::storage::keys::encode(&pod));
-            assert_eq!((raw_result, options.matches(kind, &pod)), (Some(expected), expected), "{query}");
+            assert_eq!(
+                (raw_result, options.matches(kind, &pod)),
+                (Some(expected), expected),
+                "{query}"
+            );
         }
     }
 }

@@ -41,7 +41,10 @@ pub(crate) struct PreviousVersion<'a> {
 /// the spec unchanged, and serializing it would cause many CPU cache misses.
 pub(crate) fn encode_unversioned(object: &Value, previous: Option<PreviousVersion<'_>>) -> Bytes {
     // Common fields appear in the same order in both versions.
-    let mut raw_fields = previous.into_iter().filter_map(|previous| str::from_utf8(previous.text).ok()).flat_map(fields_of);
+    let mut raw_fields = previous
+        .into_iter()
+        .filter_map(|previous| str::from_utf8(previous.text).ok())
+        .flat_map(fields_of);
     let mut unchanged = |name: &str, fields: &Map| {
         previous?.object[name].as_object().filter(|before| before.is_shared_with(fields))?;
         raw_fields.find(|(key, _)| *key == name).map(|(_, text)| text)
@@ -49,7 +52,9 @@ pub(crate) fn encode_unversioned(object: &Value, previous: Option<PreviousVersio
     with_scratch_buffer(|out| {
         write_ordered(out, object, |out, name, value| match (name, value) {
             ("metadata", Value::Object(metadata)) => {
-                write_object(out, without(metadata, &["resourceVersion"]), |out, _, value| value.write(out))
+                write_object(out, without(metadata, &["resourceVersion"]), |out, _, value| {
+                    value.write(out)
+                })
             }
             _ => match value.as_object().and_then(|fields| unchanged(name, fields)) {
                 Some(text) => out.extend_from_slice(text.as_bytes()),
@@ -59,7 +64,11 @@ pub(crate) fn encode_unversioned(object: &Value, previous: Option<PreviousVersio
     })
 }
 
-fn write_ordered(out: &mut Vec<u8>, object: &Value, write_field: impl FnMut(&mut Vec<u8>, &str, &Value)) {
+fn write_ordered(
+    out: &mut Vec<u8>,
+    object: &Value,
+    write_field: impl FnMut(&mut Vec<u8>, &str, &Value),
+) {
     const FIRST: &[&str] = &["kind", "apiVersion", "metadata"];
     let Some(fields) = object.as_object() else { return object.write(out) };
     let first = FIRST.iter().filter_map(|name| Some((*name, fields.get(name)?)));
@@ -67,7 +76,10 @@ fn write_ordered(out: &mut Vec<u8>, object: &Value, write_field: impl FnMut(&mut
 }
 
 fn without<'a>(fields: &'a Map, names: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a Value)> {
-    fields.iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| !names.contains(name))
+    fields
+        .iter()
+        .map(|(name, value)| (name.as_str(), value))
+        .filter(|(name, _)| !names.contains(name))
 }
 
 /// Writes to a scratch buffer and returns an exactly sized copy. The results are numerous and
@@ -93,14 +105,23 @@ mod tests {
 
     #[test]
     fn copies_only_shared_fields() {
-        let old = json!({"metadata": {"name": "a"}, "data": {"d": 1}, "spec": {"s": 1}, "status": {"t": 1}});
+        let old = json!({
+            "metadata": {"name": "a"},
+            "data": {"d": 1},
+            "spec": {"s": 1},
+            "status": {"t": 1},
+        });
         let mut new = old.clone();
         (new["spec"]["s"], new["more"]) = (2.into(), json!({}));
-        let encode = |text: &[u8]| encode_unversioned(&new, Some(PreviousVersion { object: &old, text }));
+        let encode =
+            |text: &[u8]| encode_unversioned(&new, Some(PreviousVersion { object: &old, text }));
         for text in [&encode_unversioned(&old, None)[..], b"", br#"{ "data": {}}"#] {
             assert_eq!(encode(text), encode_unversioned(&new, None));
         }
         let marked = encode(br#"{"metadata":0,"data":0,"spec":0,"status":0}"#);
-        assert_eq!(marked, r#"{"metadata":{"name":"a"},"data":0,"more":{},"spec":{"s":2},"status":0}"#);
+        assert_eq!(
+            marked,
+            r#"{"metadata":{"name":"a"},"data":0,"more":{},"spec":{"s":2},"status":0}"#
+        );
     }
 }

@@ -8,8 +8,15 @@ use memchr::memmem::Finder;
 use piecework_api::selector::{FieldSelector, LabelSelector, Operator};
 
 /// String fields that defaulting never fills in on read.
-const STORED_FIELDS: [&str; 7] =
-    ["metadata.namespace", "spec.nodeName", "involvedObject.name", "involvedObject.uid", "regarding.name", "regarding.uid", "reason"];
+const STORED_FIELDS: [&str; 7] = [
+    "metadata.namespace",
+    "spec.nodeName",
+    "involvedObject.name",
+    "involvedObject.uid",
+    "regarding.name",
+    "regarding.uid",
+    "reason",
+];
 /// Maximum substring searches per object and selector.
 const MAX_SEARCHES: usize = 16;
 
@@ -25,13 +32,27 @@ pub(crate) struct Prefilter {
 impl Prefilter {
     pub(crate) fn new(labels: &LabelSelector, fields: &FieldSelector) -> Self {
         // Values of defaulted labels also occur elsewhere in the object, so they are still found.
-        let label_values = labels.requirements.iter().filter(|requirement| requirement.operator == Operator::In).map(|requirement| &requirement.values[..]);
-        let equal = fields.terms.iter().filter(|(field, equals, _)| *equals && STORED_FIELDS.contains(&field.as_str()));
+        let label_values = labels
+            .requirements
+            .iter()
+            .filter(|requirement| requirement.operator == Operator::In)
+            .map(|requirement| &requirement.values[..]);
+        let equal = fields
+            .terms
+            .iter()
+            .filter(|(field, equals, _)| *equals && STORED_FIELDS.contains(&field.as_str()));
         let (mut lists, mut searches) = (Vec::new(), 0);
         for values in label_values.chain(equal.map(|(_, _, value)| std::slice::from_ref(value))) {
-            if searches + values.len() <= MAX_SEARCHES && values.iter().all(|value| is_searchable(value)) {
+            if searches + values.len() <= MAX_SEARCHES
+                && values.iter().all(|value| is_searchable(value))
+            {
                 searches += values.len();
-                lists.push(values.iter().map(|value| Finder::new(&format!("\"{value}\"")).into_owned()).collect());
+                lists.push(
+                    values
+                        .iter()
+                        .map(|value| Finder::new(&format!("\"{value}\"")).into_owned())
+                        .collect(),
+                );
             }
         }
         Prefilter { name: fields.name().map(str::to_owned), lists }
@@ -39,14 +60,18 @@ impl Prefilter {
 
     pub(crate) fn may_match(&self, key: &str, stored: &[u8]) -> bool {
         self.name.as_ref().is_none_or(|name| key.ends_with(name))
-            && self.lists.iter().all(|values| values.iter().any(|value| value.find(stored).is_some()))
+            && self
+                .lists
+                .iter()
+                .all(|values| values.iter().any(|value| value.find(stored).is_some()))
     }
 }
 
 /// Returns whether `value` appears verbatim in JSON. The empty string does not, since it also
 /// matches a missing field.
 fn is_searchable(value: &str) -> bool {
-    !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
+    !value.is_empty()
+        && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
 }
 
 #[cfg(test)]
@@ -58,7 +83,10 @@ mod tests {
     fn skips_only_objects_that_cannot_match() {
         let kind = piecework_api::kinds::by_kind("v1", "Pod").unwrap();
         let stored = br#"{"metadata":{"labels":{"app":"web","tier":""},"name":"a\"b"},"spec":{"nodeName":"node-10"}}"#;
-        let many = format!("app in ({})", (0..=MAX_SEARCHES).map(|number| number.to_string()).collect::<Vec<_>>().join(","));
+        let many = format!(
+            "app in ({})",
+            (0..=MAX_SEARCHES).map(|number| number.to_string()).collect::<Vec<_>>().join(",")
+        );
         // (labels, fields, is it decoded?)
         let rows = [
             ("", "", true),
@@ -74,8 +102,15 @@ mod tests {
             ("app=web", "spec.nodeName=node-1", false),
         ];
         for (labels, fields, decoded) in rows {
-            let prefilter = Prefilter::new(&LabelSelector::parse(labels).unwrap(), &FieldSelector::parse(kind, fields).unwrap());
-            assert_eq!(prefilter.may_match("/core/pods/default/a\"b", stored), decoded, "{labels} {fields}");
+            let prefilter = Prefilter::new(
+                &LabelSelector::parse(labels).unwrap(),
+                &FieldSelector::parse(kind, fields).unwrap(),
+            );
+            assert_eq!(
+                prefilter.may_match("/core/pods/default/a\"b", stored),
+                decoded,
+                "{labels} {fields}"
+            );
         }
     }
 }

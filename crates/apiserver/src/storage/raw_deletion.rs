@@ -19,9 +19,18 @@ use crate::offload::LARGE_BYTES;
 const DELETION_FIELDS: Projection = Only(&[
     (
         "metadata",
-        Only(&[("deletionGracePeriodSeconds", All), ("deletionTimestamp", All), ("finalizers", All), ("name", All), ("uid", All)]),
+        Only(&[
+            ("deletionGracePeriodSeconds", All),
+            ("deletionTimestamp", All),
+            ("finalizers", All),
+            ("name", All),
+            ("uid", All),
+        ]),
     ),
-    ("spec", Only(&[("finalizers", All), ("nodeName", All), ("terminationGracePeriodSeconds", All)])),
+    (
+        "spec",
+        Only(&[("finalizers", All), ("nodeName", All), ("terminationGracePeriodSeconds", All)]),
+    ),
     ("status", Only(&[("phase", All)])),
 ]);
 /// The metadata fields that `deletion::mark_removed` reads and writes, in stored order.
@@ -31,25 +40,37 @@ const MARK_BYTES: usize = 160;
 
 /// Returns whether the fast path applies: the entry is small, current and not cached.
 pub(crate) fn is_eligible(storage: &Storage, kind: &Kind, entry: &Entry) -> bool {
-    entry.value.len() < LARGE_BYTES && ListItem::try_raw(storage, kind, entry).is_some() && storage.decoded.get_cached(kind, entry).is_none()
+    entry.value.len() < LARGE_BYTES
+        && ListItem::try_raw(storage, kind, entry).is_some()
+        && storage.decoded.get_cached(kind, entry).is_none()
 }
 
 /// Decodes only the fields needed for a deletion, plus the resourceVersion. The result must not be
 /// stored or sent.
 pub(crate) fn decode_partial(entry: &Entry) -> Option<Value> {
-    let mut partial = piecework_json::from_slice(DELETION_FIELDS.apply(str::from_utf8(&entry.value).ok()?)?.as_bytes()).ok()?;
+    let mut partial = piecework_json::from_slice(
+        DELETION_FIELDS.apply(str::from_utf8(&entry.value).ok()?)?.as_bytes(),
+    )
+    .ok()?;
     keys::set_revision(&mut partial, entry.mod_revision);
     Some(partial)
 }
 
 /// Returns the JSON of an object that was removed at `revision`.
-pub(crate) fn last_state(kind: &Kind, entry: &Entry, revision: Revision, now: Timestamp) -> Option<Vec<u8>> {
+pub(crate) fn last_state(
+    kind: &Kind,
+    entry: &Entry,
+    revision: Revision,
+    now: Timestamp,
+) -> Option<Vec<u8>> {
     let (head, fields) = keys::split_at_metadata(&entry.value)?;
     let metadata = str::from_utf8(&entry.value[head.len() - "{".len()..]).ok()?;
-    let (mut out, mut marked, mut offset) = (Vec::with_capacity(entry.value.len() + MARK_BYTES), json!({"metadata": {}}), 0);
+    let (mut out, mut marked, mut offset) =
+        (Vec::with_capacity(entry.value.len() + MARK_BYTES), json!({"metadata": {}}), 0);
     out.extend_from_slice(head);
     // Fields are sorted, so the scan stops before the long `managedFields`.
-    for (name, value) in fields_of(metadata).take_while(|(name, _)| *name <= MARKS[MARKS.len() - 1]) {
+    for (name, value) in fields_of(metadata).take_while(|(name, _)| *name <= MARKS[MARKS.len() - 1])
+    {
         let field = fields.get(offset..offset + name.len() + value.len() + r#""":,"#.len())?;
         offset += field.len();
         if MARKS.contains(&name) {

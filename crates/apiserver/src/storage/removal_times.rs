@@ -25,7 +25,9 @@ impl RemovalTimes {
     /// object timestamps, it is accurate to one second.
     pub(crate) fn get_or_record(&self, revision: Revision, now: Timestamp) -> Timestamp {
         let mut seconds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, time)) = seconds.get(seconds.partition_point(|(newest, _)| *newest < revision)) {
+        if let Some((_, time)) =
+            seconds.get(seconds.partition_point(|(newest, _)| *newest < revision))
+        {
             return *time;
         }
         if seconds.back().is_some_and(|(_, time)| time.as_second() == now.as_second()) {
@@ -45,13 +47,26 @@ mod tests {
     #[test]
     fn a_removal_keeps_its_time_and_old_ones_are_forgotten() {
         let times = RemovalTimes::default();
-        let time_of = |revision, now| times.get_or_record(revision, Timestamp::from_second(now).unwrap()).as_second();
+        let time_of = |revision, now| {
+            times.get_or_record(revision, Timestamp::from_second(now).unwrap()).as_second()
+        };
         // (revision, now, expected time). The clock is set back near the end.
-        for (revision, now, time) in [(5, 10, 10), (7, 10, 10), (9, 11, 11), (5, 12, 10), (7, 12, 10), (8, 12, 11), (10, 3, 3), (9, 3, 11)]
-        {
+        for (revision, now, time) in [
+            (5, 10, 10),
+            (7, 10, 10),
+            (9, 11, 11),
+            (5, 12, 10),
+            (7, 12, 10),
+            (8, 12, 11),
+            (10, 3, 3),
+            (9, 3, 11),
+        ] {
             assert_eq!(time_of(revision, now), time, "{revision} at {now}");
         }
-        (100..).zip(100..).take(REMOVAL_HISTORY_SECONDS).for_each(|(revision, now)| assert_eq!(time_of(revision, now), now));
+        (100..)
+            .zip(100..)
+            .take(REMOVAL_HISTORY_SECONDS)
+            .for_each(|(revision, now)| assert_eq!(time_of(revision, now), now));
         assert_eq!((time_of(5, 9999), time_of(101, 9999)), (100, 101));
     }
 }

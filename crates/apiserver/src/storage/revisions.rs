@@ -21,7 +21,10 @@ pub const MAX_REVISION_WAITERS: usize = 64;
 pub(crate) fn parse(text: &str) -> ApiResult<Revision> {
     text.parse::<Revision>().map_err(|error| {
         let error = query::format_int_error(Signedness::Unsigned, text, &error);
-        Status::bad_request(format!("invalid resource version: resourceVersion: Invalid value: {text:?}: {error}")).into()
+        Status::bad_request(format!(
+            "invalid resource version: resourceVersion: Invalid value: {text:?}: {error}"
+        ))
+        .into()
     })
 }
 
@@ -60,7 +63,8 @@ mod tests {
     #[tokio::test]
     async fn limits_concurrent_waiters() {
         let server = crate::tests::server().await;
-        let wait = || tokio::task::unconstrained(wait_for(&server.api.storage, Revision::MAX)).boxed();
+        let wait =
+            || tokio::task::unconstrained(wait_for(&server.api.storage, Revision::MAX)).boxed();
         let mut waiting: Vec<_> = (0..MAX_REVISION_WAITERS).map(|_| wait()).collect();
         assert!(waiting.iter_mut().all(|future| future.now_or_never().is_none()));
         assert!(matches!(wait().now_or_never(), Some(Err(_))));

@@ -42,12 +42,21 @@ pub(crate) async fn visit(
     options: &ListOptions,
     visitor: Visitor<'_>,
 ) -> ApiResult<ScanResult> {
-    visit_at(storage, kind, namespace, options, resolve_revision(storage, options).await?, visitor).await
+    visit_at(storage, kind, namespace, options, resolve_revision(storage, options).await?, visitor)
+        .await
 }
 
 /// Returns the selected name if the list can be served by a single key lookup.
-pub(crate) fn single_name<'a>(kind: &Kind, namespace: Option<&str>, options: &'a ListOptions, revision: Option<Revision>) -> Option<&'a str> {
-    options.fields.name().filter(|_| revision.is_none() && (namespace.is_some() || !kind.namespaced()))
+pub(crate) fn single_name<'a>(
+    kind: &Kind,
+    namespace: Option<&str>,
+    options: &'a ListOptions,
+    revision: Option<Revision>,
+) -> Option<&'a str> {
+    options
+        .fields
+        .name()
+        .filter(|_| revision.is_none() && (namespace.is_some() || !kind.namespaced()))
 }
 
 pub(crate) async fn visit_at(
@@ -70,12 +79,20 @@ pub(crate) async fn visit_at(
         (limit, false) => limit.max(SELECTOR_CHUNK),
     };
     loop {
-        let page = storage.store.list(&prefix, start.as_deref(), chunk, revision).await.map_err(|error| map_list_error(error, options))?;
+        let page = storage
+            .store
+            .list(&prefix, start.as_deref(), chunk, revision)
+            .await
+            .map_err(|error| map_list_error(error, options))?;
         revision = Some(page.revision);
         let size = page.entries.iter().map(|entry| entry.value.len()).sum();
-        let limit_index = offload::compute(size, || visit_page(storage, kind, &page, options, &mut count, visitor))?;
+        let limit_index = offload::compute(size, || {
+            visit_page(storage, kind, &page, options, &mut count, visitor)
+        })?;
         let next = match limit_index {
-            Some(index) => page.entries.get(index).map(|entry| entry.key.clone()).or_else(|| page.next.clone()),
+            Some(index) => {
+                page.entries.get(index).map(|entry| entry.key.clone()).or_else(|| page.next.clone())
+            }
             None => page.next.clone(),
         };
         let Some(next) = next else {
@@ -94,11 +111,16 @@ pub(crate) async fn visit_at(
 }
 
 /// Returns the revision to list at, or `None` for the latest.
-pub(crate) async fn resolve_revision(storage: &Storage, options: &ListOptions) -> ApiResult<Option<Revision>> {
+pub(crate) async fn resolve_revision(
+    storage: &Storage,
+    options: &ListOptions,
+) -> ApiResult<Option<Revision>> {
     if let Some(token) = &options.token {
         return Ok(Some(token.rv).filter(|revision| *revision > 0));
     }
-    let Some(requested) = options.revision.filter(|revision| *revision > 0) else { return Ok(None) };
+    let Some(requested) = options.revision.filter(|revision| *revision > 0) else {
+        return Ok(None);
+    };
     revisions::wait_for(storage, requested).await?;
     let exact = match options.version_match {
         Some(VersionMatch::Exact) => true,
@@ -118,17 +140,29 @@ async fn visit_by_name(
 ) -> ApiResult<ScanResult> {
     // The name comes from the query, so it must be checked to be a single key segment.
     let is_valid_name = !name.is_empty() && !name.contains('/');
-    let (entry, revision) =
-        if is_valid_name { storage.store.get(&keys::object(kind, namespace, name)).await? } else { (None, storage.store.revision().await?) };
+    let (entry, revision) = if is_valid_name {
+        storage.store.get(&keys::object(kind, namespace, name)).await?
+    } else {
+        (None, storage.store.revision().await?)
+    };
     if let Some(entry) = entry {
-        offload::compute(entry.value.len(), || ListItem::if_matching(storage, kind, &entry, options)?.map_or(Ok(()), visitor))?;
+        offload::compute(entry.value.len(), || {
+            ListItem::if_matching(storage, kind, &entry, options)?.map_or(Ok(()), visitor)
+        })?;
     }
     Ok(ScanResult { revision, token: None, remaining: None })
 }
 
 /// Visits and counts the matching objects of a page. If the limit is reached, returns the index of
 /// the first unvisited entry.
-fn visit_page(storage: &Storage, kind: &Kind, page: &Page, options: &ListOptions, count: &mut usize, visitor: Visitor<'_>) -> ApiResult<Option<usize>> {
+fn visit_page(
+    storage: &Storage,
+    kind: &Kind,
+    page: &Page,
+    options: &ListOptions,
+    count: &mut usize,
+    visitor: Visitor<'_>,
+) -> ApiResult<Option<usize>> {
     for (index, entry) in page.entries.iter().enumerate() {
         let Some(item) = ListItem::if_matching(storage, kind, entry, options)? else { continue };
         visitor(item)?;
@@ -148,10 +182,11 @@ fn map_list_error(error: StoreError, options: &ListOptions) -> ApiError {
         return Status::expired("The resourceVersion for the provided list is too old.").into();
     };
     let mut status = Status::expired(
-        "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue \
-         parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in \
-         an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in \
-         the list.",
+        "The provided continue parameter is too old to display a consistent list result. You can \
+         start a new list without the continue parameter, or use the continue token in this \
+         response to retrieve the remainder of the results. Continuing with the provided token \
+         results in an inconsistent list - objects that were created, modified, or deleted \
+         between the time the first chunk was returned and now may show up in the list.",
     );
     status.metadata = json!({"continue": ContinueToken::new(0, &token.start).encode()});
     status.into()

@@ -19,8 +19,11 @@ struct Row {
 /// Builds a raw HTTP/1.1 request. Each of `headers` must end with CRLF.
 fn raw_request(method: &str, path: &str, headers: &str, body: &str) -> Vec<u8> {
     let length = body.len();
-    format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}")
-        .into_bytes()
+    format!(
+        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         {headers}Content-Length: {length}\r\n\r\n{body}"
+    )
+    .into_bytes()
 }
 
 async fn bearer_header(server: &TestServer, namespace: &str, seconds: u32) -> String {
@@ -28,7 +31,10 @@ async fn bearer_header(server: &TestServer, namespace: &str, seconds: u32) -> St
     if server.get(&format!("{accounts}/robot")).await.code == 404 {
         server.post(&accounts, &json!({"metadata": {"name": "robot"}})).await.expect(201);
     }
-    let token = server.post(&format!("{accounts}/robot/token"), &json!({"spec": {"expirationSeconds": seconds}})).await.expect(201);
+    let token = server
+        .post(&format!("{accounts}/robot/token"), &json!({"spec": {"expirationSeconds": seconds}}))
+        .await
+        .expect(201);
     format!("Authorization: Bearer {}\r\n", token["status"]["token"].as_str().unwrap())
 }
 
@@ -47,9 +53,15 @@ async fn status_codes_by_caller() {
     let other_robot = bearer_header(server, "other", 3600).await;
     let rules = json!([{"verbs": ["get", "list"], "apiGroups": ["batch"], "resources": ["jobs"]}]);
     let roles = format!("{RBAC}/namespaces/default");
-    server.post(&format!("{roles}/roles"), &json!({"metadata": {"name": "reader"}, "rules": rules})).await.expect(201);
-    let binding = json!({"metadata": {"name": "reader"}, "roleRef": {"kind": "Role", "name": "reader"},
-        "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": "default"}]});
+    server
+        .post(&format!("{roles}/roles"), &json!({"metadata": {"name": "reader"}, "rules": rules}))
+        .await
+        .expect(201);
+    let binding = json!({
+        "metadata": {"name": "reader"},
+        "roleRef": {"kind": "Role", "name": "reader"},
+        "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": "default"}],
+    });
     server.post(&format!("{roles}/rolebindings"), &binding).await.expect(201);
     for name in ["mine", "theirs"] {
         server.post("/api/v1/nodes", &json!({"metadata": {"name": name}})).await.expect(201);
@@ -64,9 +76,17 @@ async fn status_codes_by_caller() {
     let user = |name: &str, groups: &[&str]| server.pki.client_config(name, groups).unwrap();
     let admin = || user("admin", &["system:masters"]);
     let node = || user("system:node:mine", &["system:nodes"]);
-    let forger = || super::tls::with_certificate(&server.pki, &other_ca, "admin", &["system:masters"]);
+    let forger =
+        || super::tls::with_certificate(&server.pki, &other_ca, "admin", &["system:masters"]);
     let get = |path: &str, headers: &str| raw_request("GET", path, headers, "");
-    let patch = |path: &str| raw_request("PATCH", path, "Content-Type: application/merge-patch+json\r\n", r#"{"status": {"phase": "Running"}}"#);
+    let patch = |path: &str| {
+        raw_request(
+            "PATCH",
+            path,
+            "Content-Type: application/merge-patch+json\r\n",
+            r#"{"status": {"phase": "Running"}}"#,
+        )
+    };
     let job = super::job("j").to_string();
     let other_jobs = "/apis/batch/v1/namespaces/other/jobs";
     let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -77,29 +97,80 @@ async fn status_codes_by_caller() {
         row("anonymous", anonymous(), get(JOBS, ""), 403),
         row("anonymous", anonymous(), get("/metrics", ""), 403),
         row("anonymous", anonymous(), raw_request("POST", JOBS, "", &job), 403),
-        row("anonymous with forged headers", anonymous(), get(JOBS, "Impersonate-User: admin\r\nX-Remote-User: admin\r\n"), 403),
+        row(
+            "anonymous with forged headers",
+            anonymous(),
+            get(JOBS, "Impersonate-User: admin\r\nX-Remote-User: admin\r\n"),
+            403,
+        ),
         row("administrator", admin(), get(JOBS, ""), 200),
         row("administrator of another CA", forger(), get("/readyz", ""), 0),
         row("a user without permissions", user("eve", &["dev"]), get(JOBS, ""), 403),
-        row("self review without permissions", user("eve", &["dev"]), raw_request("POST", reviews, "", "{}"), 201),
+        row(
+            "self review without permissions",
+            user("eve", &["dev"]),
+            raw_request("POST", reviews, "", "{}"),
+            201,
+        ),
         row("a bad token", anonymous(), get(JOBS, "Authorization: Bearer x.y.z\r\n"), 401),
         row("an expired token", anonymous(), get(JOBS, &expired), 401),
         row("a ServiceAccount with permissions", anonymous(), get(JOBS, &robot), 200),
         row("a ServiceAccount outside its namespace", anonymous(), get(other_jobs, &robot), 403),
-        row("another namespace's ServiceAccount of that name", anonymous(), get(JOBS, &other_robot), 403),
-        row("a ServiceAccount that may only read", anonymous(), raw_request("POST", JOBS, &robot, &job), 403),
+        row(
+            "another namespace's ServiceAccount of that name",
+            anonymous(),
+            get(JOBS, &other_robot),
+            403,
+        ),
+        row(
+            "a ServiceAccount that may only read",
+            anonymous(),
+            raw_request("POST", JOBS, &robot, &job),
+            403,
+        ),
         row("a node and its Pod", node(), get(&format!("{PODS}/mine"), ""), 200),
         row("a node and another node's Pod", node(), get(&format!("{PODS}/theirs"), ""), 403),
         row("a node and its Pod's status", node(), patch(&format!("{PODS}/mine/status")), 200),
-        row("a node and another node's Pod's status", node(), patch(&format!("{PODS}/theirs/status")), 403),
+        row(
+            "a node and another node's Pod's status",
+            node(),
+            patch(&format!("{PODS}/theirs/status")),
+            403,
+        ),
         row("a node and another Node", node(), patch("/api/v1/nodes/theirs/status"), 403),
         row("permitted impersonation", admin(), get(JOBS, "Impersonate-User: eve\r\n"), 403),
-        row("forbidden impersonation", user("eve", &[]), get(JOBS, "Impersonate-User: admin\r\n"), 403),
-        row("impersonation of a group alone", admin(), get(JOBS, "Impersonate-Group: dev\r\n"), 400),
-        row("headers that are too large", admin(), get("/readyz", &format!("X-Long: {}\r\n", "a".repeat(100_000))), 431),
-        row("a body that is too large", admin(), raw_request("POST", JOBS, "", &" ".repeat(4_000_000)), 413),
+        row(
+            "forbidden impersonation",
+            user("eve", &[]),
+            get(JOBS, "Impersonate-User: admin\r\n"),
+            403,
+        ),
+        row(
+            "impersonation of a group alone",
+            admin(),
+            get(JOBS, "Impersonate-Group: dev\r\n"),
+            400,
+        ),
+        row(
+            "headers that are too large",
+            admin(),
+            get("/readyz", &format!("X-Long: {}\r\n", "a".repeat(100_000))),
+            431,
+        ),
+        row(
+            "a body that is too large",
+            admin(),
+            raw_request("POST", JOBS, "", &" ".repeat(4_000_000)),
+            413,
+        ),
         row("a malformed request", admin(), b"HELO localhost\r\n\r\n".to_vec(), 400),
-        row("conflicting Content-Length headers", admin(), b"POST /api HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab".to_vec(), 400),
+        row(
+            "conflicting Content-Length headers",
+            admin(),
+            b"POST /api HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab"
+                .to_vec(),
+            400,
+        ),
     ];
     // A caller limited to one namespace's Jobs cannot reach anything else, however the path is
     // encoded.

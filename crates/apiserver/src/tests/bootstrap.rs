@@ -22,10 +22,19 @@ async fn creates_default_objects_at_startup() {
         assert_eq!(namespace["status"]["phase"], "Active");
         assert_eq!(namespace["spec"]["finalizers"], json!(["kubernetes"]));
         server.get(&format!("/api/v1/namespaces/{name}/serviceaccounts/default")).await.expect(200);
-        assert_eq!(server.get(&format!("/api/v1/namespaces/{name}/configmaps/kube-root-ca.crt")).await.code, 404);
+        assert_eq!(
+            server
+                .get(&format!("/api/v1/namespaces/{name}/configmaps/kube-root-ca.crt"))
+                .await
+                .code,
+            404
+        );
     }
     server.api.publish_root_ca("PEM").await.unwrap();
-    assert_eq!(server.get(&format!("{CONFIGMAPS}/kube-root-ca.crt")).await.expect(200)["data"]["ca.crt"], "PEM");
+    assert_eq!(
+        server.get(&format!("{CONFIGMAPS}/kube-root-ca.crt")).await.expect(200)["data"]["ca.crt"],
+        "PEM"
+    );
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "later"}})).await.expect(201);
     server.get("/api/v1/namespaces/later/serviceaccounts/default").await.expect(200);
     server.get("/api/v1/namespaces/later/configmaps/kube-root-ca.crt").await.expect(200);
@@ -44,11 +53,25 @@ async fn restores_default_objects() {
     let server = server().await;
     server.api.publish_root_ca("PEM").await.unwrap();
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let mut map_events = server.watch(&format!("{CONFIGMAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
-    let mut account_events = server.watch(&format!("{accounts}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
+    let mut map_events = server
+        .watch(&format!(
+            "{CONFIGMAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan"
+        ))
+        .await;
+    let mut account_events = server
+        .watch(&format!(
+            "{accounts}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan"
+        ))
+        .await;
     server.delete(&format!("{CONFIGMAPS}/kube-root-ca.crt"), None).await.expect(200);
-    assert_eq!((map_events.next_summary().await, map_events.next_summary().await), ("DELETED kube-root-ca.crt".into(), "ADDED kube-root-ca.crt".into()));
-    server.merge(&format!("{CONFIGMAPS}/kube-root-ca.crt"), &json!({"data": {"ca.crt": "other"}})).await.expect(200);
+    assert_eq!(
+        (map_events.next_summary().await, map_events.next_summary().await),
+        ("DELETED kube-root-ca.crt".into(), "ADDED kube-root-ca.crt".into())
+    );
+    server
+        .merge(&format!("{CONFIGMAPS}/kube-root-ca.crt"), &json!({"data": {"ca.crt": "other"}}))
+        .await
+        .expect(200);
     assert_eq!(map_events.next().await.unwrap()["object"]["data"]["ca.crt"], "other");
     assert_eq!(map_events.next().await.unwrap()["object"]["data"]["ca.crt"], "PEM");
     let changed = json!({"metadata": {"annotations": null}, "data": {"more": "x"}});
@@ -56,12 +79,24 @@ async fn restores_default_objects() {
     assert_eq!(map_events.next().await.unwrap()["object"]["data"]["more"], "x");
     let restored = map_events.next().await.unwrap()["object"].clone();
     assert_eq!(restored["data"], json!({"ca.crt": "PEM"}));
-    let description = restored["metadata"]["annotations"]["kubernetes.io/description"].as_str().unwrap();
-    assert!(description.starts_with("Contains a CA bundle that can be used to verify the kube-apiserver"), "{description}");
+    let description =
+        restored["metadata"]["annotations"]["kubernetes.io/description"].as_str().unwrap();
+    assert!(
+        description
+            .starts_with("Contains a CA bundle that can be used to verify the kube-apiserver"),
+        "{description}"
+    );
     server.delete(&format!("{accounts}/default"), None).await.expect(200);
-    assert_eq!((account_events.next_summary().await, account_events.next_summary().await), ("DELETED default".into(), "ADDED default".into()));
+    assert_eq!(
+        (account_events.next_summary().await, account_events.next_summary().await),
+        ("DELETED default".into(), "ADDED default".into())
+    );
     let leases = "/api/v1/namespaces/kube-node-lease";
-    let mut namespaces = server.watch("/api/v1/namespaces?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan").await;
+    let mut namespaces = server
+        .watch(
+            "/api/v1/namespaces?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan",
+        )
+        .await;
     let mut terminating = server.delete(leases, None).await.expect(200);
     terminating["spec"]["finalizers"] = json!([]);
     server.put(&format!("{leases}/finalize"), &terminating).await.expect(200);
@@ -73,13 +108,17 @@ async fn restores_default_objects() {
 async fn namespace_writers_cannot_block_startup() {
     let server = server().await;
     server.api.publish_root_ca("PEM").await.unwrap();
-    let quota = json!({"metadata": {"name": "full"}, "spec": {"hard": {"configmaps": "1", "services": "1"}}});
+    let quota = json!({
+        "metadata": {"name": "full"},
+        "spec": {"hard": {"configmaps": "1", "services": "1"}},
+    });
     server.post("/api/v1/namespaces/default/resourcequotas", &quota).await.expect(201);
     restart(&server).await.publish_root_ca("PEM").await.unwrap();
     let map = "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt";
     server.merge(map, &json!({"immutable": true, "data": {"x": "y"}})).await.expect(200);
     restart(&server).await.publish_root_ca("PEM").await.unwrap();
     // Other namespaces are unaffected.
-    let unaffected = server.get("/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt").await.expect(200);
+    let unaffected =
+        server.get("/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt").await.expect(200);
     assert_eq!(unaffected["data"]["ca.crt"], "PEM");
 }

@@ -37,10 +37,15 @@ async fn start_with_connection_limit(max_connections: usize) -> TlsTestServer {
 
 impl TlsTestServer {
     pub(super) async fn connect(&self) -> TlsStream<TcpStream> {
-        self.connect_as(self.server.pki.client_config("admin", &["system:masters"]).unwrap()).await.unwrap()
+        self.connect_as(self.server.pki.client_config("admin", &["system:masters"]).unwrap())
+            .await
+            .unwrap()
     }
 
-    async fn connect_as(&self, mut tls: rustls::ClientConfig) -> std::io::Result<TlsStream<TcpStream>> {
+    async fn connect_as(
+        &self,
+        mut tls: rustls::ClientConfig,
+    ) -> std::io::Result<TlsStream<TcpStream>> {
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let stream = TcpStream::connect(self.address).await?;
         TlsConnector::from(Arc::new(tls)).connect("localhost".try_into().unwrap(), stream).await
@@ -78,26 +83,45 @@ async fn read_status_line(stream: &mut TlsStream<TcpStream>, request: &[u8]) -> 
 #[tokio::test]
 async fn rejects_oversized_requests() {
     let tls_server = start_tls_server().await;
-    let get = |headers: &str| format!("GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n").into_bytes();
+    let get = |headers: &str| {
+        format!("GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n")
+            .into_bytes()
+    };
     assert_eq!(tls_server.status(&get("")).await, "HTTP/1.1 200 OK");
     let long = format!("X-Long: {}\r\n", "a".repeat(MAX_HEADER_BYTES));
     assert!(tls_server.status(&get(&long)).await.starts_with("HTTP/1.1 431"));
     let many: String = (0..200).map(|number| format!("X-{number}: a\r\n")).collect();
     assert!(tls_server.status(&get(&many)).await.starts_with("HTTP/1.1 431"));
-    let head = format!("POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", MAX_BODY_BYTES + 1);
+    let head = format!(
+        "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+        MAX_BODY_BYTES + 1
+    );
     let body = [head.as_bytes(), &vec![b' '; MAX_BODY_BYTES + 1]].concat();
     assert_eq!(tls_server.status(&body).await, "HTTP/1.1 413 Payload Too Large");
     // The client sees the error even far beyond the limit. With `Expect: 100-continue` it need not
     // send the body.
     let huge_size = 20 * 1024 * 1024;
-    let head = format!("POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {huge_size}\r\n\r\n");
-    assert_eq!(tls_server.status(&[head.as_bytes(), &vec![b' '; huge_size]].concat()).await, "HTTP/1.1 413 Payload Too Large");
+    let head = format!(
+        "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {huge_size}\r\n\r\n"
+    );
+    assert_eq!(
+        tls_server.status(&[head.as_bytes(), &vec![b' '; huge_size]].concat()).await,
+        "HTTP/1.1 413 Payload Too Large"
+    );
     let chunk = [b"100000\r\n".as_slice(), &vec![b' '; 1024 * 1024], b"\r\n"].concat();
-    let chunked = format!("POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n");
+    let chunked = format!(
+        "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+    );
     let chunked = [chunked.as_bytes(), &chunk.repeat(20), b"0\r\n\r\n"].concat();
     assert_eq!(tls_server.status(&chunked).await, "HTTP/1.1 413 Payload Too Large");
-    let expect_continue = format!("POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: {huge_size}\r\n\r\n");
-    assert_eq!(tls_server.status(expect_continue.as_bytes()).await, "HTTP/1.1 413 Payload Too Large");
+    let expect_continue = format!(
+        "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n\
+         Content-Length: {huge_size}\r\n\r\n"
+    );
+    assert_eq!(
+        tls_server.status(expect_continue.as_bytes()).await,
+        "HTTP/1.1 413 Payload Too Large"
+    );
     assert!(tls_server.status(b"\x16\x03 nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
 }
 
@@ -106,9 +130,15 @@ async fn paces_rejections_of_immediate_retries() {
     let tls_server = start_tls_server().await;
     tls_server.server.api.limit_store(1);
     let body = r#"{"metadata":{"name":"a"}}"#;
-    let head = format!("POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n", body.len());
+    let head = format!(
+        "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n",
+        body.len()
+    );
     let (mut client, start) = (tls_server.connect().await, tokio::time::Instant::now());
-    client.write_all(format!("{head}\r\n{body}{head}Connection: close\r\n\r\n{body}").as_bytes()).await.unwrap();
+    client
+        .write_all(format!("{head}\r\n{body}{head}Connection: close\r\n\r\n{body}").as_bytes())
+        .await
+        .unwrap();
     client.flush().await.unwrap();
     let mut responses = String::new();
     client.read_to_string(&mut responses).await.unwrap();
@@ -130,18 +160,30 @@ async fn early_rejection_keeps_connection_usable() {
             head.push(client.read_u8().await.unwrap());
         }
         let head = String::from_utf8(head).unwrap().to_lowercase();
-        let length = head.split("content-length: ").nth(1).and_then(|rest| rest.lines().next()).unwrap().parse().unwrap();
+        let length = head
+            .split("content-length: ")
+            .nth(1)
+            .and_then(|rest| rest.lines().next())
+            .unwrap()
+            .parse()
+            .unwrap();
         client.read_exact(&mut vec![0; length]).await.unwrap();
         client.write_all(body).await.unwrap();
         client.flush().await.unwrap();
         head.lines().next().unwrap().to_owned()
     };
     let body = vec![b' '; 1024 * 1024];
-    let post = format!("POST {CONFIGMAPS}?dryRun=x HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
+    let post = format!(
+        "POST {CONFIGMAPS}?dryRun=x HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
     for _ in 0..2 {
         assert_eq!(send(post.as_bytes(), &body).await, "http/1.1 422 unprocessable entity");
     }
-    assert_eq!(send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n", b"").await, "http/1.1 200 ok");
+    assert_eq!(
+        send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n", b"").await,
+        "http/1.1 200 ok"
+    );
 }
 
 /// Stalled handshakes and requests do not block others while waiting for `HANDSHAKE_TIMEOUT` or
@@ -157,11 +199,18 @@ async fn slow_clients_do_not_block_others() {
         slow.write_all(b"POST /api/v1/namespaces HTTP/1.1\r\nHost: local").await.unwrap();
         slow.flush().await.unwrap();
         let mut partial_body = tls_server.connect().await;
-        partial_body.write_all(b"POST /api/v1/namespaces HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{").await.unwrap();
+        partial_body.write_all(
+            b"POST /api/v1/namespaces HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{"
+        ).await.unwrap();
         partial_body.flush().await.unwrap();
         open.push((silent, slow, partial_body));
     }
-    assert_eq!(tls_server.status(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await, "HTTP/1.1 200 OK");
+    assert_eq!(
+        tls_server
+            .status(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            .await,
+        "HTTP/1.1 200 OK"
+    );
     drop(open);
 }
 
@@ -173,7 +222,8 @@ async fn anonymous_connections_cannot_lock_out_users() {
     assert_eq!(read_status_line(&mut authenticated, READY).await, "HTTP/1.1 200 OK");
     let mut anonymous = Vec::new();
     for _ in 0..3 {
-        anonymous.push(tls_server.connect_as(tls::anonymous(&tls_server.server.pki)).await.unwrap());
+        anonymous
+            .push(tls_server.connect_as(tls::anonymous(&tls_server.server.pki)).await.unwrap());
     }
     assert_eq!(tls_server.status(READY).await, "HTTP/1.1 200 OK");
     assert_eq!(read_status_line(&mut anonymous[0], READY).await, "");
@@ -191,7 +241,12 @@ async fn slow_clients_time_out() {
     slow.write_all(b"POST /api/v1/namespaces HTTP/1.1\r\nHost: local").await.unwrap();
     slow.flush().await.unwrap();
     let mut partial_body = tls_server.connect().await;
-    partial_body.write_all(b"POST /api/v1/namespaces HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{").await.unwrap();
+    partial_body
+        .write_all(
+            b"POST /api/v1/namespaces HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{",
+        )
+        .await
+        .unwrap();
     partial_body.flush().await.unwrap();
     // From here on, time advances whenever all tasks are blocked.
     tokio::time::pause();
@@ -199,7 +254,11 @@ async fn slow_clients_time_out() {
     let _ = silent.read_to_end(&mut response).await;
     assert!(response.is_empty(), "expected no response without a handshake");
     let _ = slow.read_to_end(&mut response).await;
-    assert!(response.is_empty() || response.starts_with(b"HTTP/1.1 408"), "{}", String::from_utf8_lossy(&response));
+    assert!(
+        response.is_empty() || response.starts_with(b"HTTP/1.1 408"),
+        "{}",
+        String::from_utf8_lossy(&response)
+    );
     let mut head = [0; 12];
     partial_body.read_exact(&mut head).await.unwrap();
     assert_eq!(String::from_utf8_lossy(&head), "HTTP/1.1 504");
@@ -208,22 +267,33 @@ async fn slow_clients_time_out() {
 #[tokio::test]
 async fn a_node_agent_requires_a_certificate_from_its_ca_bundle() {
     let server = server().await;
-    let [second, foreign] = [(); 2].map(|()| crate::pki::Pki::open(tempfile::tempdir().unwrap().path()).unwrap());
+    let [second, foreign] =
+        [(); 2].map(|()| crate::pki::Pki::open(tempfile::tempdir().unwrap().path()).unwrap());
     let bundle = format!("{}{}", server.pki.ca_pem, second.ca_pem);
-    let tls = Arc::new(crate::pki::Pki::agent_config_with(&bundle, server.pki.agent_config(&[]).unwrap().cert_resolver).unwrap());
+    let tls = Arc::new(
+        crate::pki::Pki::agent_config_with(
+            &bundle,
+            server.pki.agent_config(&[]).unwrap().cert_resolver,
+        )
+        .unwrap(),
+    );
     // Run both sides in process, over a pipe.
     let handshake = |client: rustls::ClientConfig| {
         let tls = tls.clone();
         async move {
             let (near, far) = tokio::io::duplex(64 * 1024);
             let accept = tokio_rustls::TlsAcceptor::from(tls).accept(far);
-            let connect = TlsConnector::from(Arc::new(client)).connect("localhost".try_into().unwrap(), near);
+            let connect =
+                TlsConnector::from(Arc::new(client)).connect("localhost".try_into().unwrap(), near);
             let (accepted, _connected) = tokio::join!(accept, connect);
             accepted.is_ok()
         }
     };
     for (ca, accepted) in [(&server.pki, true), (&second, true), (&foreign, false)] {
-        assert_eq!(handshake(super::tls::with_certificate(&server.pki, ca, "ann", &["dev"])).await, accepted);
+        assert_eq!(
+            handshake(super::tls::with_certificate(&server.pki, ca, "ann", &["dev"])).await,
+            accepted
+        );
     }
     assert!(!handshake(super::tls::anonymous(&server.pki)).await);
 }
@@ -239,22 +309,32 @@ async fn flood_of_reads_does_not_starve_other_users() {
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let stream = TcpStream::connect(tls_server.address).await.unwrap();
         stream.set_nodelay(true).unwrap();
-        let stream = TlsConnector::from(Arc::new(tls)).connect("localhost".try_into().unwrap(), stream).await.unwrap();
-        let (client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        let stream = TlsConnector::from(Arc::new(tls))
+            .connect("localhost".try_into().unwrap(), stream)
+            .await
+            .unwrap();
+        let (client, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+                .await
+                .unwrap();
         tokio::spawn(connection);
         clients.push(client);
     }
-    let get = |path: &str| http::Request::get(format!("https://localhost{path}")).body(String::new()).unwrap();
+    let get = |path: &str| {
+        http::Request::get(format!("https://localhost{path}")).body(String::new()).unwrap()
+    };
     for client in &mut clients {
         // After one request the client knows the server's stream limit.
         client.send_request(get("/version")).await.unwrap();
     }
     let mut other = clients.pop().unwrap();
-    let mut flood: FuturesUnordered<_> = (0..FLOOD).map(|number| clients[number / 200].send_request(get(CONFIGMAPS))).collect();
+    let mut flood: FuturesUnordered<_> =
+        (0..FLOOD).map(|number| clients[number / 200].send_request(get(CONFIGMAPS))).collect();
     flood.next().await.unwrap().unwrap();
     other.send_request(get("/version")).await.unwrap();
     let metrics = tls_server.server.api.pipeline.metrics.text(None);
-    let series = r#"apiserver_request_total{verb="LIST",group="",version="v1",resource="configmaps""#;
+    let series =
+        r#"apiserver_request_total{verb="LIST",group="",version="v1",resource="configmaps""#;
     let lists = metrics.lines().find(|line| line.starts_with(series)).unwrap();
     assert!(lists.rsplit(' ').next().unwrap().parse::<usize>().unwrap() < FLOOD, "{lists}");
 }

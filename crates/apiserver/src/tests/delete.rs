@@ -6,11 +6,24 @@ use super::*;
 async fn delete_returns_status_with_uid() {
     let server = server().await;
     let created = server.post(JOBS, &job("pi")).await.expect(201);
-    let status = server.delete(&format!("{JOBS}/pi"), Some(json!({"propagationPolicy": "Background"}))).await.expect(200);
+    let status = server
+        .delete(&format!("{JOBS}/pi"), Some(json!({"propagationPolicy": "Background"})))
+        .await
+        .expect(200);
     assert_eq!(
         status,
-        json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
-            "details": {"name": "pi", "group": "batch", "kind": "jobs", "uid": created["metadata"]["uid"]}})
+        json!({
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Success",
+            "details": {
+                "name": "pi",
+                "group": "batch",
+                "kind": "jobs",
+                "uid": created["metadata"]["uid"],
+            },
+        })
     );
     server.get(&format!("{JOBS}/pi")).await.expect(404);
 }
@@ -24,14 +37,38 @@ async fn job_defaults_to_orphan_and_is_removed_with_last_finalizer() {
     let object = reply.expect(200);
     assert_eq!(object["metadata"]["finalizers"], json!(["orphan"]));
     assert_eq!(object["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z");
-    assert!(reply.warnings()[0].contains("child pods are preserved by default"), "{:?}", reply.warnings());
-    let rejected = server.merge(&path, &json!({"metadata": {"finalizers": ["orphan", "x/y"]}})).await.expect(422);
-    assert!(rejected["message"].as_str().unwrap().contains("metadata.finalizers: Forbidden: no new finalizers"), "{rejected}");
-    let current = server.merge(&path, &json!({"metadata": {"deletionTimestamp": null, "labels": {"a": "b"}}})).await.expect(200);
-    assert_eq!(current["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z", "cannot be cleared");
-    let mut events = server.watch(&format!("{JOBS}?watch=1&resourceVersion={}", version_of(&current))).await;
+    assert!(
+        reply.warnings()[0].contains("child pods are preserved by default"),
+        "{:?}",
+        reply.warnings()
+    );
+    let rejected = server
+        .merge(&path, &json!({"metadata": {"finalizers": ["orphan", "x/y"]}}))
+        .await
+        .expect(422);
+    assert!(
+        rejected["message"]
+            .as_str()
+            .unwrap()
+            .contains("metadata.finalizers: Forbidden: no new finalizers"),
+        "{rejected}"
+    );
+    let current = server
+        .merge(&path, &json!({"metadata": {"deletionTimestamp": null, "labels": {"a": "b"}}}))
+        .await
+        .expect(200);
+    assert_eq!(
+        current["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z",
+        "cannot be cleared"
+    );
+    let mut events =
+        server.watch(&format!("{JOBS}?watch=1&resourceVersion={}", version_of(&current))).await;
     let last = server.merge(&path, &json!({"metadata": {"finalizers": null}})).await.expect(200);
-    assert_eq!(version_of(&last), version_of(&current), "the last version, not that of the removal");
+    assert_eq!(
+        version_of(&last),
+        version_of(&current),
+        "the last version, not that of the removal"
+    );
     assert_eq!(events.next_summary().await, "DELETED pi");
     server.get(&path).await.expect(404);
 }
@@ -42,16 +79,23 @@ async fn preconditions_name_both_values() {
     let created = server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let path = format!("{CONFIGMAPS}/a");
     let uid = created["metadata"]["uid"].as_str().unwrap();
-    let status = server.delete(&path, Some(json!({"preconditions": {"uid": "other"}}))).await.expect(409);
+    let status =
+        server.delete(&path, Some(json!({"preconditions": {"uid": "other"}}))).await.expect(409);
     assert!(
-        status["message"]
-            .as_str()
-            .unwrap()
-            .contains(&format!("the UID in the precondition (other) does not match the UID in record ({uid}). ")),
+        status["message"].as_str().unwrap().contains(&format!(
+            "the UID in the precondition (other) does not match the UID in record ({uid}). "
+        )),
         "{status}"
     );
-    server.delete(&path, Some(json!({"preconditions": {"resourceVersion": "1"}}))).await.expect(409);
-    let both = json!({"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": {"uid": uid, "resourceVersion": created["metadata"]["resourceVersion"]}});
+    server
+        .delete(&path, Some(json!({"preconditions": {"resourceVersion": "1"}})))
+        .await
+        .expect(409);
+    let both = json!({
+        "kind": "DeleteOptions",
+        "apiVersion": "v1",
+        "preconditions": {"uid": uid, "resourceVersion": created["metadata"]["resourceVersion"]},
+    });
     server.delete(&path, Some(both)).await.expect(200);
 }
 
@@ -74,7 +118,10 @@ async fn pods_are_deleted_in_two_steps() {
     let marked = server.delete(&path, None).await.expect(200);
     assert_eq!(marked["kind"], "Pod");
     assert_eq!(
-        (&marked["metadata"]["deletionGracePeriodSeconds"], &marked["metadata"]["deletionTimestamp"]),
+        (
+            &marked["metadata"]["deletionGracePeriodSeconds"],
+            &marked["metadata"]["deletionTimestamp"]
+        ),
         (&json!(30), &json!("2026-01-01T00:00:30Z"))
     );
     assert_eq!(server.delete(&path, None).await.expect(200), marked);
@@ -94,7 +141,8 @@ async fn deletes_collections() {
         server.post(CONFIGMAPS, &configmap(name, json!({"x": x}))).await.expect(201);
     }
     let before = server.get(&format!("{CONFIGMAPS}?labelSelector=x%3D1")).await.expect(200);
-    let deleted = server.delete(&format!("{CONFIGMAPS}?labelSelector=x%3D1"), None).await.expect(200);
+    let deleted =
+        server.delete(&format!("{CONFIGMAPS}?labelSelector=x%3D1"), None).await.expect(200);
     assert_eq!(deleted["items"], before["items"]);
     assert_eq!(server.get(CONFIGMAPS).await.expect(200)["items"].as_array().unwrap().len(), 1);
     server.delete("/api/v1/configmaps", None).await.expect(405);
@@ -106,8 +154,12 @@ async fn namespace_terminates_until_finalized() {
     let path = "/api/v1/namespaces/work";
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "work"}})).await.expect(201);
     let terminating = server.delete(path, None).await.expect(200);
-    assert_eq!((terminating["kind"].as_str(), terminating["status"]["phase"].as_str()), (Some("Namespace"), Some("Terminating")));
-    let rejected = server.post(&format!("{path}/configmaps"), &configmap("a", json!({}))).await.expect(403);
+    assert_eq!(
+        (terminating["kind"].as_str(), terminating["status"]["phase"].as_str()),
+        (Some("Namespace"), Some("Terminating"))
+    );
+    let rejected =
+        server.post(&format!("{path}/configmaps"), &configmap("a", json!({}))).await.expect(403);
     assert_eq!(rejected["details"]["causes"][0]["reason"], "NamespaceTerminating");
     let mut finalized = terminating.clone();
     finalized["spec"]["finalizers"] = json!([]);
@@ -119,8 +171,18 @@ async fn namespace_terminates_until_finalized() {
 async fn old_events_expire() {
     let server = server().await;
     let event = |name: &str, timestamp: &str| {
-        json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": "default"}, "type": "Normal", "reason": "r", "message": "m",
-            "involvedObject": {"kind": "Job", "namespace": "default", "name": "pi"}, "lastTimestamp": timestamp, "firstTimestamp": timestamp, "count": 1})
+        json!({
+            "apiVersion": "v1",
+            "kind": "Event",
+            "metadata": {"name": name, "namespace": "default"},
+            "type": "Normal",
+            "reason": "r",
+            "message": "m",
+            "involvedObject": {"kind": "Job", "namespace": "default", "name": "pi"},
+            "lastTimestamp": timestamp,
+            "firstTimestamp": timestamp,
+            "count": 1,
+        })
     };
     let events = "/api/v1/namespaces/default/events";
     server.post(events, &event("old", "2026-01-01T00:00:00Z")).await.expect(201);
@@ -162,9 +224,17 @@ async fn no_create_commits_after_namespace_deletion() {
         server.post("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await.expect(201);
         // An unrelated update to the namespace does not block creates.
         let label = json!({"metadata": {"labels": {"a": "b"}}});
-        tokio::join!(biased; server.merge(&path, &label), server.post(&collection, &object)).1.expect(201);
+        tokio::join!(biased; server.merge(&path, &label), server.post(&collection, &object))
+            .1
+            .expect(201);
         let object = configmap("b", json!({}));
-        let (deleted, created) = tokio::join!(biased; server.delete(&path, None), server.post(&collection, &object));
-        assert!(created.code == 403 || version_of(&created.expect(201)) < version_of(&deleted.expect(200)), "{}", created.text);
+        let (deleted, created) =
+            tokio::join!(biased; server.delete(&path, None), server.post(&collection, &object));
+        assert!(
+            created.code == 403
+                || version_of(&created.expect(201)) < version_of(&deleted.expect(200)),
+            "{}",
+            created.text
+        );
     }
 }

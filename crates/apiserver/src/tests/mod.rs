@@ -78,7 +78,11 @@ impl Reply {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.headers.get_all("warning").iter().map(|value| value.to_str().unwrap().to_owned()).collect()
+        self.headers
+            .get_all("warning")
+            .iter()
+            .map(|value| value.to_str().unwrap().to_owned())
+            .collect()
     }
 }
 
@@ -98,7 +102,8 @@ async fn server_with(store: EmbeddedOptions) -> TestServer {
         kubelet_client: pki.client_config("system:apiserver", &["system:masters"]).unwrap(),
         token_key: pki.token_key().unwrap(),
     };
-    let api = ApiServer::with_clock(options, Arc::new(move || *reader.lock().unwrap())).await.unwrap();
+    let api =
+        ApiServer::with_clock(options, Arc::new(move || *reader.lock().unwrap())).await.unwrap();
     let admin = api.in_process(Identity::new("admin", &["system:masters"]));
     TestServer { api, admin, store, pki, now, _dir: dir }
 }
@@ -107,10 +112,20 @@ pub(super) async fn call(router: &Router, request: Request<Body>) -> Reply {
     let response = router.clone().oneshot(request).await.unwrap();
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes();
-    Reply { code: parts.status.as_u16(), headers: parts.headers, text: String::from_utf8_lossy(&bytes).into_owned(), bytes }
+    Reply {
+        code: parts.status.as_u16(),
+        headers: parts.headers,
+        text: String::from_utf8_lossy(&bytes).into_owned(),
+        bytes,
+    }
 }
 
-pub(super) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> Request<Body> {
+pub(super) fn request(
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: impl Into<Body>,
+) -> Request<Body> {
     let mut builder = Request::builder().method(method).uri(path);
     for (name, value) in headers {
         builder = builder.header(*name, *value);
@@ -119,7 +134,13 @@ pub(super) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: 
 }
 
 impl TestServer {
-    pub(super) async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> Reply {
+    pub(super) async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Body>,
+    ) -> Reply {
         call(&self.admin, request(method, path, headers, body)).await
     }
 
@@ -140,11 +161,23 @@ impl TestServer {
     }
 
     pub(super) async fn merge(&self, path: &str, patch: &Value) -> Reply {
-        self.send("PATCH", path, &[("content-type", "application/merge-patch+json")], patch.to_string()).await
+        self.send(
+            "PATCH",
+            path,
+            &[("content-type", "application/merge-patch+json")],
+            patch.to_string(),
+        )
+        .await
     }
 
     pub(super) async fn delete(&self, path: &str, options: Option<Value>) -> Reply {
-        self.send("DELETE", path, &[], options.map(|options| options.to_string()).unwrap_or_default()).await
+        self.send(
+            "DELETE",
+            path,
+            &[],
+            options.map(|options| options.to_string()).unwrap_or_default(),
+        )
+        .await
     }
 
     /// Starts a watch and returns its events as they come.
@@ -153,9 +186,15 @@ impl TestServer {
     }
 
     pub(super) async fn watch_as(&self, path: &str, accept: &str) -> Events {
-        let response = self.admin.clone().oneshot(request("GET", path, &[("accept", accept)], Body::empty())).await.unwrap();
+        let response = self
+            .admin
+            .clone()
+            .oneshot(request("GET", path, &[("accept", accept)], Body::empty()))
+            .await
+            .unwrap();
         assert_eq!(response.status(), StatusCode::OK);
-        let framed = response.headers()["content-type"] == "application/vnd.kubernetes.protobuf;stream=watch";
+        let framed = response.headers()["content-type"]
+            == "application/vnd.kubernetes.protobuf;stream=watch";
         Events { framed, body: response.into_body().into_data_stream(), buffer: Vec::new() }
     }
 }
@@ -186,21 +225,47 @@ impl Events {
     /// Summarizes the next event as `TYPE NAME`, with `-` for a missing name.
     pub(super) async fn next_summary(&mut self) -> String {
         let Some(event) = self.next().await else { return "end".into() };
-        format!("{} {}", event["type"].as_str().unwrap(), event["object"]["metadata"]["name"].as_str().unwrap_or("-"))
+        format!(
+            "{} {}",
+            event["type"].as_str().unwrap(),
+            event["object"]["metadata"]["name"].as_str().unwrap_or("-")
+        )
     }
 }
 
 pub(super) fn configmap(name: &str, labels: Value) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": labels}, "data": {"a": "1"}})
+    json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": name, "labels": labels},
+        "data": {"a": "1"},
+    })
 }
 
 pub(super) fn job(name: &str) -> Value {
-    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": {"backoffLimit": 4, "template": {"spec": {
-        "restartPolicy": "Never", "containers": [{"name": "pi", "image": "perl", "command": ["true"]}]}}}})
+    json!({
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": name},
+        "spec": {
+            "backoffLimit": 4,
+            "template": {
+                "spec": {
+                    "restartPolicy": "Never",
+                    "containers": [{"name": "pi", "image": "perl", "command": ["true"]}],
+                },
+            },
+        },
+    })
 }
 
 pub(super) fn pod(name: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "perl"}]}})
+    json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": name},
+        "spec": {"containers": [{"name": "c", "image": "perl"}]},
+    })
 }
 
 pub(super) fn version_of(object: &Value) -> u64 {

@@ -6,7 +6,11 @@ use super::*;
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 /// Accept headers of client-go users: kubectl and the components, a program that sets only
 /// ContentType, and a protobuf-only client.
-const ACCEPTS: [&str; 3] = ["application/vnd.kubernetes.protobuf,application/json", "application/vnd.kubernetes.protobuf, */*", PROTOBUF];
+const ACCEPTS: [&str; 3] = [
+    "application/vnd.kubernetes.protobuf,application/json",
+    "application/vnd.kubernetes.protobuf, */*",
+    PROTOBUF,
+];
 /// The Accept header of the metadata client.
 const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
@@ -25,8 +29,12 @@ pub(super) fn take_event(buffer: &mut Vec<u8>) -> Option<Value> {
     }
     let frame: Vec<u8> = buffer.drain(..4 + length).skip(4).collect();
     let event = String::from_utf8(frame[2..2 + usize::from(frame[1])].to_vec()).unwrap();
-    let envelope = frame.windows(4).position(|window| window == piecework_api::protobuf::MAGIC).unwrap();
-    Some(json!({"type": event, "object": piecework_api::protobuf::decode(&frame[envelope..]).unwrap()}))
+    let envelope =
+        frame.windows(4).position(|window| window == piecework_api::protobuf::MAGIC).unwrap();
+    Some(json!({
+        "type": event,
+        "object": piecework_api::protobuf::decode(&frame[envelope..]).unwrap(),
+    }))
 }
 
 /// Encodes a length-delimited field whose length fits in one byte.
@@ -43,7 +51,10 @@ fn delete_options(raw: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn stores_recorded_bodies_and_responds_in_protobuf() {
     let server = server().await;
-    server.post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "x"}})).await.expect(201);
+    server
+        .post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "x"}}))
+        .await
+        .expect(201);
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
     let rows: Vec<(&str, Vec<u8>, &str)> = vec![
         (JOBS, recorded!("create-job"), "j"),
@@ -66,12 +77,22 @@ async fn stores_recorded_bodies_and_responds_in_protobuf() {
         let owners = &created["metadata"]["managedFields"];
         assert!(owners.is_null() || owners[0]["operation"] == "Update", "{path}: {created}");
     }
-    let token =
-        server.send("POST", "/api/v1/namespaces/default/serviceaccounts/x/token", &headers, recorded!("create-token")).await.expect(201);
+    let token = server
+        .send(
+            "POST",
+            "/api/v1/namespaces/default/serviceaccounts/x/token",
+            &headers,
+            recorded!("create-token"),
+        )
+        .await
+        .expect(201);
     assert_eq!(token["spec"]["expirationSeconds"], 600);
     // Errors are encoded as protobuf too.
     let duplicate = server.send("POST", JOBS, &headers, recorded!("create-job")).await;
-    assert_eq!((duplicate.code, duplicate.headers["content-type"].to_str().unwrap()), (409, PROTOBUF));
+    assert_eq!(
+        (duplicate.code, duplicate.headers["content-type"].to_str().unwrap()),
+        (409, PROTOBUF)
+    );
     assert_eq!(duplicate.json()["reason"], "AlreadyExists");
 }
 
@@ -80,9 +101,16 @@ async fn serves_protobuf_when_preferred() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     for accept in ACCEPTS {
-        let (object, list) = (server.get(&format!("{CONFIGMAPS}/a")).await.json(), server.get(CONFIGMAPS).await.json());
+        let (object, list) = (
+            server.get(&format!("{CONFIGMAPS}/a")).await.json(),
+            server.get(CONFIGMAPS).await.json(),
+        );
         let reply = server.get_as(&format!("{CONFIGMAPS}/a"), accept).await;
-        assert_eq!((reply.headers["content-type"].to_str().unwrap(), reply.json()), (PROTOBUF, object.clone()), "{accept}");
+        assert_eq!(
+            (reply.headers["content-type"].to_str().unwrap(), reply.json()),
+            (PROTOBUF, object.clone()),
+            "{accept}"
+        );
         let mut items = list["items"].clone();
         // List items carry their kind only in JSON.
         for item in items.as_array_mut().unwrap() {
@@ -91,16 +119,39 @@ async fn serves_protobuf_when_preferred() {
             item.remove("apiVersion");
         }
         let found = server.get_as(CONFIGMAPS, accept).await.expect(200);
-        assert_eq!((&found["kind"], &found["items"]), (&json!("ConfigMapList"), &items), "{accept}");
+        assert_eq!(
+            (&found["kind"], &found["items"]),
+            (&json!("ConfigMapList"), &items),
+            "{accept}"
+        );
         let missing = server.get_as(&format!("{CONFIGMAPS}/none"), accept).await;
-        assert_eq!((missing.headers["content-type"].to_str().unwrap(), &missing.json()["reason"]), (PROTOBUF, &json!("NotFound")));
-        let mut events = server.watch_as(&format!("{CONFIGMAPS}?watch=1&resourceVersion=0"), accept).await;
+        assert_eq!(
+            (missing.headers["content-type"].to_str().unwrap(), &missing.json()["reason"]),
+            (PROTOBUF, &json!("NotFound"))
+        );
+        let mut events =
+            server.watch_as(&format!("{CONFIGMAPS}?watch=1&resourceVersion=0"), accept).await;
         assert!(events.framed);
-        assert_eq!(events.next().await.unwrap(), json!({"type": "ADDED", "object": object}), "{accept}");
-        let changed = server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": accept}})).await.expect(200);
-        assert_eq!(events.next().await.unwrap(), json!({"type": "MODIFIED", "object": changed}), "{accept}");
+        assert_eq!(
+            events.next().await.unwrap(),
+            json!({"type": "ADDED", "object": object}),
+            "{accept}"
+        );
+        let changed = server
+            .merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": accept}}))
+            .await
+            .expect(200);
+        assert_eq!(
+            events.next().await.unwrap(),
+            json!({"type": "MODIFIED", "object": changed}),
+            "{accept}"
+        );
         server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "1"}})).await.expect(200);
-        assert_eq!(server.get_as("/apis/batch/v1", accept).await.headers["content-type"], "application/json", "discovery is always JSON");
+        assert_eq!(
+            server.get_as("/apis/batch/v1", accept).await.headers["content-type"],
+            "application/json",
+            "discovery is always JSON"
+        );
     }
 }
 
@@ -110,9 +161,17 @@ async fn serves_partial_metadata() {
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let reply = server.get_as(&format!("{CONFIGMAPS}/a"), METADATA).await;
     assert_eq!(reply.headers["content-type"], PROTOBUF);
-    assert!(reply.text.contains("PartialObjectMetadata") && !reply.text.contains("ConfigMap"), "{}", reply.text);
+    assert!(
+        reply.text.contains("PartialObjectMetadata") && !reply.text.contains("ConfigMap"),
+        "{}",
+        reply.text
+    );
     let list = server.get_as(CONFIGMAPS, &METADATA.replace("Metadata;", "MetadataList;")).await;
-    assert!(list.headers["content-type"] == PROTOBUF && list.text.contains("PartialObjectMetadataList"), "{}", list.text);
+    assert!(
+        list.headers["content-type"] == PROTOBUF && list.text.contains("PartialObjectMetadataList"),
+        "{}",
+        list.text
+    );
     assert!(server.watch_as(&format!("{CONFIGMAPS}?watch=1"), METADATA).await.framed);
 }
 
@@ -123,13 +182,22 @@ async fn honors_delete_options() {
     server.post(PODS, &pod("p")).await.expect(201);
     let path = format!("{PODS}/p");
     // {2: preconditions {1: uid}}
-    let conflict = server.send("DELETE", &path, &headers, delete_options(&field(2, &field(1, b"other")))).await.expect(409);
-    assert!(conflict["message"].as_str().unwrap().contains("the UID in the precondition (other)"), "{conflict}");
+    let conflict = server
+        .send("DELETE", &path, &headers, delete_options(&field(2, &field(1, b"other"))))
+        .await
+        .expect(409);
+    assert!(
+        conflict["message"].as_str().unwrap().contains("the UID in the precondition (other)"),
+        "{conflict}"
+    );
     // {5: dryRun}
     server.send("DELETE", &path, &headers, delete_options(&field(5, b"All"))).await.expect(200);
     server.get(&path).await.expect(200);
     // {4: propagationPolicy}
-    let invalid = server.send("DELETE", &path, &headers, delete_options(&field(4, b"Sideways"))).await.expect(422);
+    let invalid = server
+        .send("DELETE", &path, &headers, delete_options(&field(4, b"Sideways")))
+        .await
+        .expect(422);
     assert_eq!(invalid["details"]["causes"][0]["field"], "propagationPolicy");
     // {1: gracePeriodSeconds} = 0 deletes immediately.
     server.send("DELETE", &path, &headers, delete_options(&[1 << 3, 0])).await.expect(200);

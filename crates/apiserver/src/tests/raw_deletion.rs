@@ -7,7 +7,14 @@ const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
 /// Deletes an object and returns the response, each watcher's first event and the remaining state.
 /// Objects created afterwards unblock watchers that get no event.
-async fn observe_deletion(collection: &str, object: &Value, patch: Option<&Value>, options: &Value, accept: &str, is_uncached: bool) -> String {
+async fn observe_deletion(
+    collection: &str,
+    object: &Value,
+    patch: Option<&Value>,
+    options: &Value,
+    accept: &str,
+    is_uncached: bool,
+) -> String {
     let server = server().await;
     let mut stored = server.post(collection, object).await.expect(201);
     let path = format!("{collection}/it");
@@ -15,8 +22,17 @@ async fn observe_deletion(collection: &str, object: &Value, patch: Option<&Value
         stored = server.merge(&format!("{path}/status"), patch).await.expect(200);
     }
     let mut watches = Vec::new();
-    for selector in ["", "&labelSelector=a%3Db", "&labelSelector=a!%3Db", "&fieldSelector=metadata.name!%3Dit"] {
-        watches.push(server.watch(&format!("{collection}?watch=1&resourceVersion={}{selector}", version_of(&stored))).await);
+    for selector in
+        ["", "&labelSelector=a%3Db", "&labelSelector=a!%3Db", "&fieldSelector=metadata.name!%3Dit"]
+    {
+        watches.push(
+            server
+                .watch(&format!(
+                    "{collection}?watch=1&resourceVersion={}{selector}",
+                    version_of(&stored)
+                ))
+                .await,
+        );
     }
     server.get(&path).await.expect(200);
     if is_uncached {
@@ -24,7 +40,11 @@ async fn observe_deletion(collection: &str, object: &Value, patch: Option<&Value
         server.api.storage.decoded.evict_unused();
     }
     let response = server.send("DELETE", &path, &[("accept", accept)], options.to_string()).await;
-    let mut seen = vec![json!(response.code), json!(response.warnings().join(";")), json!(response.headers["content-type"].to_str().unwrap())];
+    let mut seen = vec![
+        json!(response.code),
+        json!(response.warnings().join(";")),
+        json!(response.headers["content-type"].to_str().unwrap()),
+    ];
     seen.push(response.json());
     for (name, label) in [("next", "b"), ("other", "c")] {
         let mut next = object.clone();
@@ -32,7 +52,13 @@ async fn observe_deletion(collection: &str, object: &Value, patch: Option<&Value
         server.post(collection, &next).await.expect(201);
     }
     for watch in &mut watches {
-        seen.push(watch.next().await.filter(|event| event["object"]["metadata"]["name"] == "it").unwrap_or_default());
+        seen.push(
+            watch
+                .next()
+                .await
+                .filter(|event| event["object"]["metadata"]["name"] == "it")
+                .unwrap_or_default(),
+        );
     }
     seen.push(server.get(&path).await.json());
     format!("{seen:?}").replace(stored["metadata"]["uid"].as_str().unwrap(), "UID")
@@ -47,10 +73,12 @@ async fn cached_and_uncached_deletions_match() {
         object
     };
     let mut bound = pod("it");
-    (bound["spec"]["nodeName"], bound["spec"]["automountServiceAccountToken"]) = (json!("n"), json!(false));
+    (bound["spec"]["nodeName"], bound["spec"]["automountServiceAccountToken"]) =
+        (json!("n"), json!(false));
     let plain = with_metadata(bound.clone(), json!({"annotations": {"generation": "\"},"}}));
     let with_finalizer = with_metadata(bound, json!({"finalizers": ["x/y"]}));
-    let (job, map) = (with_metadata(job("it"), json!({})), with_metadata(configmap("it", json!({})), json!({})));
+    let (job, map) =
+        (with_metadata(job("it"), json!({})), with_metadata(configmap("it", json!({})), json!({})));
     let succeeded = json!({"status": {"phase": "Succeeded"}});
     let (none, json) = (json!({}), "application/json");
     for (collection, object, patch, options, accept) in [
@@ -70,7 +98,11 @@ async fn cached_and_uncached_deletions_match() {
         (CONFIGMAPS, &map, None, &none, json),
     ] {
         let cached = observe_deletion(collection, object, patch, options, accept, false).await;
-        assert_eq!(observe_deletion(collection, object, patch, options, accept, true).await, cached, "{object} {options} {accept}");
+        assert_eq!(
+            observe_deletion(collection, object, patch, options, accept, true).await,
+            cached,
+            "{object} {options} {accept}"
+        );
     }
 }
 

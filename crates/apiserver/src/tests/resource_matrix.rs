@@ -60,12 +60,18 @@ async fn discover(server: &TestServer) -> Vec<Resource> {
     let groups = server.get("/apis").await.expect(200);
     let versions = elements(&groups["groups"]).flat_map(|group| elements(&group["versions"]));
     let mut resources = Vec::new();
-    for prefix in versions.map(|version| format!("/apis/{}", string(&version["groupVersion"]))).chain(["/api/v1".to_owned()]) {
+    for prefix in versions
+        .map(|version| format!("/apis/{}", string(&version["groupVersion"])))
+        .chain(["/api/v1".to_owned()])
+    {
         let list = server.get(&prefix).await.expect(200);
-        for entry in elements(&list["resources"]).filter(|entry| !string(&entry["name"]).contains('/')) {
+        for entry in
+            elements(&list["resources"]).filter(|entry| !string(&entry["name"]).contains('/'))
+        {
             let plural = string(&entry["name"]);
             let namespace = if entry["namespaced"] == true { "/namespaces/default" } else { "" };
-            let subresources = elements(&list["resources"]).filter(|other| string(&other["name"]).starts_with(&format!("{plural}/")));
+            let subresources = elements(&list["resources"])
+                .filter(|other| string(&other["name"]).starts_with(&format!("{plural}/")));
             resources.push(Resource {
                 api_version: string(&list["groupVersion"]),
                 kind: string(&entry["kind"]),
@@ -90,17 +96,33 @@ impl ResourceClient<'_> {
         let Resource { api_version, kind, .. } = self.resource;
         let rules = kinds::by_kind(api_version, kind).unwrap();
         self.check_absent_object().await;
-        self.send("PUT", "/absent?dryRun=All", Some(&self.sample("absent")), if rules.create_on_update { 201 } else { 404 }).await;
+        self.send(
+            "PUT",
+            "/absent?dryRun=All",
+            Some(&self.sample("absent")),
+            if rules.create_on_update { 201 } else { 404 },
+        )
+        .await;
 
         self.assert_object(&self.send("POST", "", Some(&self.sample("one")), 201).await, "one");
         self.send("POST", "", Some(&self.sample("one")), 409).await;
         self.check_collection(&["one"]).await;
         self.assert_object(&self.send("GET", "/one", None, 200).await, "one");
-        self.assert_object(&self.send("PUT", "/one", Some(&self.fetch("one").await), 200).await, "one");
+        self.assert_object(
+            &self.send("PUT", "/one", Some(&self.fetch("one").await), 200).await,
+            "one",
+        );
         self.check_patches("/one", 200).await;
         self.assert_object(&self.apply("two", 201).await, "two");
 
-        let deleted = self.send("DELETE", "/one", Some(&json!({"apiVersion": "v1", "kind": "DeleteOptions"})), 200).await;
+        let deleted = self
+            .send(
+                "DELETE",
+                "/one",
+                Some(&json!({"apiVersion": "v1", "kind": "DeleteOptions"})),
+                200,
+            )
+            .await;
         assert!(deleted.kind == "Status" || deleted.names == ["one"], "{deleted:?}");
         for subresource in &self.resource.subresources {
             self.check_subresource(subresource).await;
@@ -117,15 +139,24 @@ impl ResourceClient<'_> {
         self.send("PUT", "/absent", Some(&self.sample("absent")), 404).await;
         self.send("POST", "", Some(&self.sample("one")), 405).await;
         self.apply("one", 405).await;
-        assert_eq!(self.send("DELETE", "", None, 200).await.kind, format!("{}List", self.resource.kind));
+        assert_eq!(
+            self.send("DELETE", "", None, 200).await.kind,
+            format!("{}List", self.resource.kind)
+        );
     }
 
     async fn check_create_only_kind(&self) {
         if self.resource.kind == "Binding" {
             self.server.post(PODS, &pod("unbound")).await.expect(201);
-            assert_eq!(self.send("POST", "", Some(&self.sample("unbound")), 201).await.kind, "Status");
+            assert_eq!(
+                self.send("POST", "", Some(&self.sample("unbound")), 201).await.kind,
+                "Status"
+            );
             // The Binding's labels were copied to the Pod, which would now match `SELECTOR`.
-            self.server.delete(&format!("{PODS}/unbound?gracePeriodSeconds=0"), None).await.expect(200);
+            self.server
+                .delete(&format!("{PODS}/unbound?gracePeriodSeconds=0"), None)
+                .await
+                .expect(200);
         } else {
             let mut review = self.sample("");
             review["metadata"] = json!({});
@@ -145,10 +176,13 @@ impl ResourceClient<'_> {
     async fn check_patches(&self, path: &str, code: u16) {
         let merge = r#"{"metadata": {"annotations": {"a": "b"}}}"#;
         let add = r#"[{"op": "add", "path": "/metadata/annotations", "value": {"c": "d"}}]"#;
-        for (patch_type, patch) in
-            [(MERGE_PATCH, merge), ("application/json-patch+json", add), ("application/strategic-merge-patch+json", merge)]
-        {
-            let patched = self.send_raw("PATCH", path, self.encoding, (patch_type, patch.into()), code).await;
+        for (patch_type, patch) in [
+            (MERGE_PATCH, merge),
+            ("application/json-patch+json", add),
+            ("application/strategic-merge-patch+json", merge),
+        ] {
+            let patched =
+                self.send_raw("PATCH", path, self.encoding, (patch_type, patch.into()), code).await;
             assert!(code != 200 || patched.kind == self.resource.kind, "{patched:?}");
         }
     }
@@ -175,13 +209,23 @@ impl ResourceClient<'_> {
                     None
                 }
                 "PUT" => {
-                    self.assert_object(&self.send("PUT", &present, Some(&self.fetch(name).await), 200).await, name);
+                    self.assert_object(
+                        &self.send("PUT", &present, Some(&self.fetch(name).await), 200).await,
+                        name,
+                    );
                     Some(self.sample("absent"))
                 }
                 "POST" => {
-                    let api_version =
-                        entry["group"].as_str().map_or("v1".to_owned(), |group| format!("{group}/{}", string(&entry["version"])));
-                    self.send("POST", &present, Some(&sample(&api_version, &string(&entry["kind"]), name)), 201).await;
+                    let api_version = entry["group"].as_str().map_or("v1".to_owned(), |group| {
+                        format!("{group}/{}", string(&entry["version"]))
+                    });
+                    self.send(
+                        "POST",
+                        &present,
+                        Some(&sample(&api_version, &string(&entry["kind"]), name)),
+                        201,
+                    )
+                    .await;
                     Some(sample(&api_version, &string(&entry["kind"]), "absent"))
                 }
                 "PATCH" => {
@@ -201,38 +245,55 @@ impl ResourceClient<'_> {
         self.check_list(self.encoding, (api_version, &format!("{kind}List")), names).await;
         self.check_watch(self.encoding, kind, names).await;
         for version in ["v1", "v1beta1"] {
-            let accept = |kind: &str| format!("{};as={kind};g=meta.k8s.io;v={version}", self.encoding);
-            for (list, item) in [("PartialObjectMetadataList", "PartialObjectMetadata"), ("Table", "Table")] {
+            let accept =
+                |kind: &str| format!("{};as={kind};g=meta.k8s.io;v={version}", self.encoding);
+            for (list, item) in
+                [("PartialObjectMetadataList", "PartialObjectMetadata"), ("Table", "Table")]
+            {
                 if (self.encoding, list) == (PROTOBUF, "Table") {
                     self.server.get_as(&self.resource.collection, &accept(list)).await.expect(406);
                     continue;
                 }
-                self.check_list(&accept(list), (&format!("meta.k8s.io/{version}"), list), names).await;
+                self.check_list(&accept(list), (&format!("meta.k8s.io/{version}"), list), names)
+                    .await;
                 self.check_watch(&accept(item), item, names).await;
             }
         }
     }
 
     async fn check_list(&self, accept: &str, expected_type: (&str, &str), names: &[&str]) {
-        let list = self.send_raw("GET", &format!("?{SELECTOR}"), accept, (JSON, Vec::new()), 200).await;
+        let list =
+            self.send_raw("GET", &format!("?{SELECTOR}"), accept, (JSON, Vec::new()), 200).await;
         assert_eq!((list.api_version.as_str(), list.kind.as_str()), expected_type);
-        assert!(list.names == names && list.resource_version.parse::<u64>().is_ok(), "{accept}: {list:?}");
+        assert!(
+            list.names == names && list.resource_version.parse::<u64>().is_ok(),
+            "{accept}: {list:?}"
+        );
     }
 
     async fn check_watch(&self, accept: &str, kind: &str, names: &[&str]) {
-        let query = format!("?{SELECTOR}&watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true");
+        let query = format!(
+            "?{SELECTOR}&watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
+        );
         if self.encoding == YAML {
             self.send_raw("GET", &query, accept, (JSON, Vec::new()), 406).await;
             return;
         }
-        let mut events = self.server.watch_as(&format!("{}{query}", self.resource.collection), accept).await;
+        let mut events =
+            self.server.watch_as(&format!("{}{query}", self.resource.collection), accept).await;
         assert_eq!(events.framed, self.encoding == PROTOBUF);
         for name in names {
             let (event, object) = next_event(&mut events).await;
-            assert!(event == "ADDED" && object.kind == kind && object.names == [*name], "{accept}: {event} {object:?}");
+            assert!(
+                event == "ADDED" && object.kind == kind && object.names == [*name],
+                "{accept}: {event} {object:?}"
+            );
         }
         let (event, object) = next_event(&mut events).await;
-        assert!(event == "BOOKMARK" && object.kind == kind && object.ends_initial_events, "{accept}: {event} {object:?}");
+        assert!(
+            event == "BOOKMARK" && object.kind == kind && object.ends_initial_events,
+            "{accept}: {event} {object:?}"
+        );
         assert!(object.resource_version.parse::<u64>().is_ok(), "{accept}: {object:?}");
     }
 
@@ -242,7 +303,10 @@ impl ResourceClient<'_> {
 
     #[track_caller]
     fn assert_object(&self, object: &Summary, name: &str) {
-        assert_eq!((&object.api_version, &object.kind), (&self.resource.api_version, &self.resource.kind));
+        assert_eq!(
+            (&object.api_version, &object.kind),
+            (&self.resource.api_version, &self.resource.kind)
+        );
         assert_eq!(object.names, [name], "{object:?}");
     }
 
@@ -252,24 +316,41 @@ impl ResourceClient<'_> {
 
     async fn apply(&self, name: &str, code: u16) -> Summary {
         let body = (APPLY_PATCH, self.sample(name).to_string().into_bytes());
-        self.send_raw("PATCH", &format!("/{name}?fieldManager=test"), self.encoding, body, code).await
+        self.send_raw("PATCH", &format!("/{name}?fieldManager=test"), self.encoding, body, code)
+            .await
     }
 
     async fn send(&self, method: &str, path: &str, object: Option<&Value>, code: u16) -> Summary {
         let body = object.map(|object| match self.encoding {
-            PROTOBUF => piecework_api::protobuf::encode(object).unwrap_or_else(|| panic!("no protobuf message for {object}")),
+            PROTOBUF => piecework_api::protobuf::encode(object)
+                .unwrap_or_else(|| panic!("no protobuf message for {object}")),
             YAML => serde_saphyr::to_string(object).unwrap().into_bytes(),
             _ => object.to_string().into_bytes(),
         });
-        self.send_raw(method, path, self.encoding, (self.encoding, body.unwrap_or_default()), code).await
+        self.send_raw(method, path, self.encoding, (self.encoding, body.unwrap_or_default()), code)
+            .await
     }
 
     /// Checks the response's code and encoding. `path` is relative to the collection.
-    async fn send_raw(&self, method: &str, path: &str, accept: &str, (content_type, body): (&str, Vec<u8>), code: u16) -> Summary {
+    async fn send_raw(
+        &self,
+        method: &str,
+        path: &str,
+        accept: &str,
+        (content_type, body): (&str, Vec<u8>),
+        code: u16,
+    ) -> Summary {
         let path = format!("{}{path}", self.resource.collection);
-        let reply = self.server.send(method, &path, &[("accept", accept), ("content-type", content_type)], body).await;
+        let reply = self
+            .server
+            .send(method, &path, &[("accept", accept), ("content-type", content_type)], body)
+            .await;
         let context = format!("{method} {path} ({content_type}) as {accept}: {}", reply.text);
-        assert_eq!((reply.code, reply.headers["content-type"].to_str().unwrap()), (code, self.encoding), "{context}");
+        assert_eq!(
+            (reply.code, reply.headers["content-type"].to_str().unwrap()),
+            (code, self.encoding),
+            "{context}"
+        );
         let summary = match self.encoding {
             PROTOBUF => Summary::from_protobuf(&reply.bytes),
             YAML => Summary::from_json(&serde_saphyr::from_str(&reply.text).unwrap()),
@@ -294,21 +375,54 @@ fn sample_fields(api_version: &str, kind: &str) -> Value {
     match kind {
         "Binding" => json!({"target": {"name": "node"}}),
         "CertificateSigningRequest" => {
-            let request = STANDARD.encode(include_str!("../../../api/src/certificates/request_from_openssl.pem"));
-            json!({"spec": {"request": request, "signerName": "example.com/signer", "usages": ["client auth"]}})
+            let request = STANDARD
+                .encode(include_str!("../../../api/src/certificates/request_from_openssl.pem"));
+            json!({
+                "spec": {
+                    "request": request,
+                    "signerName": "example.com/signer",
+                    "usages": ["client auth"],
+                },
+            })
         }
-        "ClusterRoleBinding" | "RoleBinding" => json!({"roleRef": {"kind": "ClusterRole", "name": "view"}}),
-        "CronJob" => json!({"spec": {"schedule": "@daily", "jobTemplate": {"spec": job("")["spec"]}}}),
+        "ClusterRoleBinding" | "RoleBinding" => {
+            json!({"roleRef": {"kind": "ClusterRole", "name": "view"}})
+        }
+        "CronJob" => {
+            json!({"spec": {"schedule": "@daily", "jobTemplate": {"spec": job("")["spec"]}}})
+        }
         "EndpointSlice" => json!({"addressType": "IPv4"}),
         "Event" if api_version == "v1" => json!({"involvedObject": reference}),
         "Event" => json!({
-            "regarding": reference, "eventTime": "2026-01-01T00:00:00.000000Z", "type": "Normal", "reason": "Tested", "action": "Test",
-            "reportingController": "test", "reportingInstance": "test",
+            "regarding": reference,
+            "eventTime": "2026-01-01T00:00:00.000000Z",
+            "type": "Normal",
+            "reason": "Tested",
+            "action": "Test",
+            "reportingController": "test",
+            "reportingInstance": "test",
         }),
         "Job" => job(""),
-        "LocalSubjectAccessReview" | "SubjectAccessReview" => json!({"spec": {"user": "alice", "resourceAttributes": attributes}}),
-        "PersistentVolume" => json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1"}, "hostPath": {"path": "/a"}}}),
-        "PersistentVolumeClaim" => json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}}),
+        "LocalSubjectAccessReview" | "SubjectAccessReview" => {
+            json!({"spec": {"user": "alice", "resourceAttributes": attributes}})
+        }
+        "PersistentVolume" => {
+            json!({
+                "spec": {
+                    "accessModes": ["ReadWriteOnce"],
+                    "capacity": {"storage": "1"},
+                    "hostPath": {"path": "/a"},
+                },
+            })
+        }
+        "PersistentVolumeClaim" => {
+            json!({
+                "spec": {
+                    "accessModes": ["ReadWriteOnce"],
+                    "resources": {"requests": {"storage": "1"}},
+                },
+            })
+        }
         "Pod" => pod(""),
         "PodTemplate" => json!({"template": {"spec": pod("")["spec"]}}),
         "SelfSubjectAccessReview" => json!({"spec": {"resourceAttributes": attributes}}),
@@ -356,7 +470,9 @@ impl Summary {
         let kind = string(&object["kind"]);
         let names = match kind.as_str() {
             "Table" => elements(&object["rows"]).map(|row| name(&row["object"])).collect(),
-            list if list.ends_with("List") => object["items"].as_array().unwrap().iter().map(name).collect(),
+            list if list.ends_with("List") => {
+                object["items"].as_array().unwrap().iter().map(name).collect()
+            }
             _ => vec![name(object)],
         };
         Summary {
@@ -364,24 +480,30 @@ impl Summary {
             kind,
             resource_version: string(&object["metadata"]["resourceVersion"]),
             names,
-            ends_initial_events: object["metadata"]["annotations"][Self::INITIAL_EVENTS_END] == "true",
+            ends_initial_events: object["metadata"]["annotations"][Self::INITIAL_EVENTS_END]
+                == "true",
         }
     }
 
     fn from_protobuf(bytes: &[u8]) -> Self {
-        let envelope = Envelope::decode(bytes.strip_prefix(b"k8s\0").expect("a protobuf envelope")).unwrap();
-        let (TypeMeta { api_version, kind }, raw) = (envelope.type_meta.unwrap(), envelope.raw.as_slice());
+        let envelope =
+            Envelope::decode(bytes.strip_prefix(b"k8s\0").expect("a protobuf envelope")).unwrap();
+        let (TypeMeta { api_version, kind }, raw) =
+            (envelope.type_meta.unwrap(), envelope.raw.as_slice());
         let summary = Summary { api_version, kind, ..Summary::default() };
         if summary.kind == "Status" {
             return summary;
         }
         if !summary.kind.ends_with("List") {
-            let ObjectMeta { name, resource_version, annotations } = Object::decode(raw).unwrap().metadata.unwrap();
+            let ObjectMeta { name, resource_version, annotations } =
+                Object::decode(raw).unwrap().metadata.unwrap();
             let ends_initial_events = annotations.contains_key(Self::INITIAL_EVENTS_END);
             return Summary { names: vec![name], resource_version, ends_initial_events, ..summary };
         }
         let list = match summary.api_version.as_str() {
-            "meta.k8s.io/v1beta1" => BetaMetadataList::decode(raw).map(|list| (list.metadata, list.items)),
+            "meta.k8s.io/v1beta1" => {
+                BetaMetadataList::decode(raw).map(|list| (list.metadata, list.items))
+            }
             _ => List::decode(raw).map(|list| (list.metadata, list.items)),
         };
         let (metadata, items) = list.unwrap();

@@ -12,11 +12,14 @@ use tokio::{
 
 use super::*;
 
-type HttpsClient = Client<hyper_rustls::HttpsConnector<hyper_util::client::legacy::connect::HttpConnector>, Body>;
+type HttpsClient =
+    Client<hyper_rustls::HttpsConnector<hyper_util::client::legacy::connect::HttpConnector>, Body>;
 
 fn client(mut tls: rustls::ClientConfig) -> HttpsClient {
     tls.alpn_protocols.clear();
-    Client::builder(TokioExecutor::new()).build(HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build())
+    Client::builder(TokioExecutor::new()).build(
+        HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build(),
+    )
 }
 
 /// Builds a client that trusts `pki` and presents no certificate.
@@ -32,7 +35,12 @@ pub(super) fn anonymous(pki: &Pki) -> rustls::ClientConfig {
 }
 
 /// Builds a client that trusts `pki` and presents a certificate issued by `issuer`.
-pub(super) fn with_certificate(pki: &Pki, issuer: &Pki, user: &str, groups: &[&str]) -> rustls::ClientConfig {
+pub(super) fn with_certificate(
+    pki: &Pki,
+    issuer: &Pki,
+    user: &str,
+    groups: &[&str],
+) -> rustls::ClientConfig {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
     let (certificate, key) = issuer.client_certificate(user, groups).unwrap();
     let mut roots = rustls::RootCertStore::empty();
@@ -77,14 +85,21 @@ async fn authenticates_certificates_and_ends_watches_on_shutdown() {
     // The handshake fails if the client trusts another CA or presents a certificate from one.
     let other_dir = tempfile::tempdir().unwrap();
     let other = Pki::open(other_dir.path()).unwrap();
-    assert!(get(client(other.client_config("admin", &["system:masters"]).unwrap()), JOBS).await.is_err());
+    assert!(
+        get(client(other.client_config("admin", &["system:masters"]).unwrap()), JOBS)
+            .await
+            .is_err()
+    );
     let forged = with_certificate(&server.pki, &other, "admin", &["system:masters"]);
     assert!(get(client(forged), JOBS).await.is_err());
 
     let watching = get(admin, &format!("{JOBS}?watch=1")).await.unwrap();
     assert_eq!(watching.status(), 200);
     stop.send(true).unwrap();
-    let body = tokio::time::timeout(Duration::from_secs(5), watching.into_body().collect()).await.unwrap().unwrap();
+    let body = tokio::time::timeout(Duration::from_secs(5), watching.into_body().collect())
+        .await
+        .unwrap()
+        .unwrap();
     assert!(body.to_bytes().is_empty(), "the stream ends cleanly");
     tokio::time::timeout(Duration::from_secs(5), serving).await.unwrap().unwrap().unwrap();
     drop(silent);
@@ -118,13 +133,22 @@ async fn acknowledges_final_handshake_message_immediately() {
     let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
     tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
     let connector = tokio_rustls::TlsConnector::from(Arc::new(anonymous(&server.pki)));
-    let connect = async || connector.connect(address.ip().into(), TcpStream::connect(address).await.unwrap()).await.unwrap();
+    let connect = async || {
+        connector
+            .connect(address.ip().into(), TcpStream::connect(address).await.unwrap())
+            .await
+            .unwrap()
+    };
     let first = connect().await;
     // The server is single-threaded, so once it has served the next client it is done with the
     // first.
     connect().await;
 
-    let endpoints = format!(":{:04X} 0100007F:{:04X} ", first.get_ref().0.local_addr().unwrap().port(), address.port());
+    let endpoints = format!(
+        ":{:04X} 0100007F:{:04X} ",
+        first.get_ref().0.local_addr().unwrap().port(),
+        address.port()
+    );
     let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
     // The columns of /proc/net/tcp are the state, then the unacknowledged bytes.
     assert_eq!(sockets.split_once(&endpoints).unwrap().1.split(':').next(), Some("01 00000000"));

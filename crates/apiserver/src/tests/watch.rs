@@ -6,17 +6,29 @@ use super::*;
 async fn delivers_changes_in_order() {
     let server = server().await;
     let list = server.get(CONFIGMAPS).await.expect(200);
-    let mut events = server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list))).await;
+    let mut events =
+        server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list))).await;
     let created = server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
-    let changed = server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "2"}})).await.expect(200);
+    let changed =
+        server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "2"}})).await.expect(200);
     server.delete(&format!("{CONFIGMAPS}/a"), None).await.expect(200);
-    server.post("/api/v1/namespaces/kube-system/configmaps", &configmap("elsewhere", json!({}))).await.expect(201);
+    server
+        .post("/api/v1/namespaces/kube-system/configmaps", &configmap("elsewhere", json!({})))
+        .await
+        .expect(201);
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
     assert_eq!(events.next().await.unwrap(), json!({"type": "ADDED", "object": created}));
     assert_eq!(events.next().await.unwrap(), json!({"type": "MODIFIED", "object": changed}));
     let deleted = events.next().await.unwrap();
-    assert_eq!((deleted["type"].as_str(), deleted["object"]["data"]["a"].as_str()), (Some("DELETED"), Some("2")));
-    assert_eq!(version_of(&deleted["object"]), version_of(&changed) + 1, "a deletion carries its own revision");
+    assert_eq!(
+        (deleted["type"].as_str(), deleted["object"]["data"]["a"].as_str()),
+        (Some("DELETED"), Some("2"))
+    );
+    assert_eq!(
+        version_of(&deleted["object"]),
+        version_of(&changed) + 1,
+        "a deletion carries its own revision"
+    );
     assert_eq!(events.next_summary().await, "ADDED b");
 }
 
@@ -25,11 +37,21 @@ async fn watch_without_version_starts_with_existing_objects() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
-    for query in ["watch=true", "watch=true&resourceVersion=0", "watch=true&resourceVersion=0&limit=500"] {
+    for query in
+        ["watch=true", "watch=true&resourceVersion=0", "watch=true&resourceVersion=0&limit=500"]
+    {
         let mut events = server.watch(&format!("{CONFIGMAPS}?{query}")).await;
-        assert_eq!((events.next_summary().await, events.next_summary().await), ("ADDED a".into(), "ADDED b".into()), "{query}");
+        assert_eq!(
+            (events.next_summary().await, events.next_summary().await),
+            ("ADDED a".into(), "ADDED b".into()),
+            "{query}"
+        );
     }
-    let mut single = server.watch(&format!("{CONFIGMAPS}?watch=true&resourceVersion=0&fieldSelector=metadata.name%3Db")).await;
+    let mut single = server
+        .watch(&format!(
+            "{CONFIGMAPS}?watch=true&resourceVersion=0&fieldSelector=metadata.name%3Db"
+        ))
+        .await;
     assert_eq!(single.next_summary().await, "ADDED b");
     server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "2"}})).await.expect(200);
     server.delete(&format!("{CONFIGMAPS}/b"), None).await.expect(200);
@@ -46,11 +68,17 @@ async fn distinguishes_deletion_from_label_change() {
         server.post(PODS, &labelled).await.expect(201);
         assert_eq!(events.next_summary().await, format!("ADDED {name}"));
     }
-    server.merge(&format!("{PODS}/lost"), &json!({"metadata": {"labels": {"x": "2"}}})).await.expect(200);
+    server
+        .merge(&format!("{PODS}/lost"), &json!({"metadata": {"labels": {"x": "2"}}}))
+        .await
+        .expect(200);
     server.delete(&format!("{PODS}/gone"), None).await.expect(200);
     for expected in [Value::Null, json!("2026-01-01T00:00:00Z")] {
         let event = events.next().await.unwrap();
-        assert_eq!((&event["type"], &event["object"]["metadata"]["deletionTimestamp"]), (&json!("DELETED"), &expected));
+        assert_eq!(
+            (&event["type"], &event["object"]["metadata"]["deletionTimestamp"]),
+            (&json!("DELETED"), &expected)
+        );
     }
 }
 
@@ -64,7 +92,12 @@ async fn late_watcher_sees_original_deletion_time() {
         }
         let response = server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
         *server.now.lock().unwrap() += jiff::SignedDuration::from_secs(5);
-        let event = server.watch(&format!("{PODS}?watch=true&resourceVersion={created}")).await.next().await.unwrap();
+        let event = server
+            .watch(&format!("{PODS}?watch=true&resourceVersion={created}"))
+            .await
+            .next()
+            .await
+            .unwrap();
         assert_eq!(event["object"], response, "{name}");
     }
 }
@@ -85,7 +118,10 @@ async fn selectors_consider_previous_state() {
     assert_eq!(events.next().await.unwrap(), json!({"type": "ADDED", "object": matching}));
     assert_eq!(events.next_summary().await, "MODIFIED a");
     let deleted = events.next().await.unwrap();
-    assert_eq!((deleted["type"].as_str(), version_of(&deleted["object"])), (Some("DELETED"), version_of(&unmatched)));
+    assert_eq!(
+        (deleted["type"].as_str(), version_of(&deleted["object"])),
+        (Some("DELETED"), version_of(&unmatched))
+    );
     assert_eq!(events.next_summary().await, "ADDED a");
     assert_eq!(events.next_summary().await, "DELETED a");
 }
@@ -103,7 +139,11 @@ async fn bookmark_marks_end_of_initial_events() {
     assert_eq!(version_of(&bookmark["object"]), server.store.revision().await.unwrap());
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
     assert_eq!(events.next_summary().await, "ADDED b");
-    let mut silent = server.watch(&format!("{CONFIGMAPS}?watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
+    let mut silent = server
+        .watch(&format!(
+            "{CONFIGMAPS}?watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan"
+        ))
+        .await;
     server.post(CONFIGMAPS, &configmap("c", json!({}))).await.expect(201);
     assert_eq!(silent.next_summary().await, "ADDED c");
 }
@@ -111,13 +151,21 @@ async fn bookmark_marks_end_of_initial_events() {
 #[tokio::test]
 async fn bookmarks_and_timeouts() {
     let server = server().await;
-    let mut plain = server.watch(&format!("{PODS}?watch=true&timeoutSeconds=1&resourceVersion=0")).await;
+    let mut plain =
+        server.watch(&format!("{PODS}?watch=true&timeoutSeconds=1&resourceVersion=0")).await;
     assert_eq!(plain.next_summary().await, "end", "bookmarks were not requested");
-    let mut events = server.watch(&format!("{PODS}?watch=true&timeoutSeconds=1&allowWatchBookmarks=true&resourceVersion=0")).await;
+    let mut events = server
+        .watch(&format!(
+            "{PODS}?watch=true&timeoutSeconds=1&allowWatchBookmarks=true&resourceVersion=0"
+        ))
+        .await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let now = server.store.revision().await.unwrap();
     let bookmark = events.next().await.unwrap();
-    assert_eq!((bookmark["type"].as_str(), bookmark["object"]["kind"].as_str()), (Some("BOOKMARK"), Some("Pod")));
+    assert_eq!(
+        (bookmark["type"].as_str(), bookmark["object"]["kind"].as_str()),
+        (Some("BOOKMARK"), Some("Pod"))
+    );
     assert_eq!(version_of(&bookmark["object"]), now, "advances although no pod changed");
     assert!(bookmark["object"]["metadata"].get("annotations").is_none());
     assert_eq!(events.next_summary().await, "end");
@@ -132,9 +180,15 @@ async fn an_old_version_is_expired() {
     server.store.compact(server.store.revision().await.unwrap()).await.unwrap();
     let mut events = server.watch(&format!("{CONFIGMAPS}?watch=true&resourceVersion=1")).await;
     let event = events.next().await.unwrap();
-    assert_eq!((event["type"].as_str(), event["object"]["code"].as_u64()), (Some("ERROR"), Some(410)));
+    assert_eq!(
+        (event["type"].as_str(), event["object"]["code"].as_u64()),
+        (Some("ERROR"), Some(410))
+    );
     assert_eq!(event["object"]["reason"], "Expired");
-    assert!(event["object"]["message"].as_str().unwrap().starts_with("too old resource version: 1 ("), "{event}");
+    assert!(
+        event["object"]["message"].as_str().unwrap().starts_with("too old resource version: 1 ("),
+        "{event}"
+    );
     assert!(events.next().await.is_none());
 }
 
@@ -142,7 +196,8 @@ async fn an_old_version_is_expired() {
 async fn future_version_skips_earlier_events() {
     let server = server().await;
     let now = server.store.revision().await.unwrap();
-    let mut events = server.watch(&format!("{CONFIGMAPS}?watch=true&resourceVersion={}", now + 1)).await;
+    let mut events =
+        server.watch(&format!("{CONFIGMAPS}?watch=true&resourceVersion={}", now + 1)).await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
     assert_eq!(events.next_summary().await, "ADDED b");
@@ -154,15 +209,22 @@ async fn tables_and_metadata_as_events() {
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
     let path = format!("{CONFIGMAPS}?watch=true");
-    let mut tables = server.watch_as(&path, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json").await;
+    let mut tables = server
+        .watch_as(&path, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json")
+        .await;
     let first = tables.next().await.unwrap();
-    assert_eq!((first["type"].as_str(), first["object"]["kind"].as_str()), (Some("ADDED"), Some("Table")));
+    assert_eq!(
+        (first["type"].as_str(), first["object"]["kind"].as_str()),
+        (Some("ADDED"), Some("Table"))
+    );
     assert_eq!(first["object"]["rows"][0]["cells"][0], "a");
     assert!(first["object"]["columnDefinitions"].is_array());
     let second = tables.next().await.unwrap();
     assert_eq!(second["object"]["rows"][0]["object"]["metadata"]["name"], "b");
     assert!(second["object"]["columnDefinitions"].is_null());
-    let mut metadata = server.watch_as(&path, "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1").await;
+    let mut metadata = server
+        .watch_as(&path, "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1")
+        .await;
     let event = metadata.next().await.unwrap();
     assert_eq!(event["object"]["kind"], "PartialObjectMetadata");
     assert!(event["object"].get("data").is_none());
@@ -183,7 +245,10 @@ async fn every_watcher_sees_every_change_once_and_in_order() {
         let name = format!("w{writer}");
         server.post(CONFIGMAPS, &configmap(&name, json!({}))).await.expect(201);
         for write in 0..WRITES {
-            server.merge(&format!("{CONFIGMAPS}/{name}"), &json!({"data": {"n": write.to_string()}})).await.expect(200);
+            server
+                .merge(&format!("{CONFIGMAPS}/{name}"), &json!({"data": {"n": write.to_string()}}))
+                .await
+                .expect(200);
         }
         server.delete(&format!("{CONFIGMAPS}/{name}"), None).await.expect(200);
     }));
@@ -210,7 +275,9 @@ async fn a_list_and_a_watch_leave_no_gap() {
     let reading = async {
         let list = server.get(CONFIGMAPS).await.expect(200);
         let mut count = list["items"].as_array().unwrap().len();
-        let mut events = server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list))).await;
+        let mut events = server
+            .watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list)))
+            .await;
         while count < 40 {
             assert_eq!(events.next().await.unwrap()["type"], "ADDED");
             count += 1;
@@ -228,7 +295,10 @@ async fn legacy_prefix_watches_single_object() {
     }
     let legacy = CONFIGMAPS.replace("/api/v1/", "/api/v1/watch/");
     // Without the legacy prefix, `watch=true` is ignored for a single object.
-    assert_eq!(server.get(&format!("{CONFIGMAPS}/b?watch=true")).await.expect(200)["kind"], "ConfigMap");
+    assert_eq!(
+        server.get(&format!("{CONFIGMAPS}/b?watch=true")).await.expect(200)["kind"],
+        "ConfigMap"
+    );
     for path in [format!("{legacy}/b"), format!("{legacy}/b?watch=false")] {
         let mut events = server.watch(&path).await;
         assert_eq!(events.next_summary().await, "ADDED b", "{path}");

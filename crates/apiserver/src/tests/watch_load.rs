@@ -24,7 +24,10 @@ async fn every_watch_sees_every_event_once_and_in_order() {
             let mut seen = Vec::new();
             loop {
                 let event = events.next().await.expect("watch ended before the last Pod");
-                seen.push((version_of(&event["object"]), event["type"].as_str().unwrap().to_owned()));
+                seen.push((
+                    version_of(&event["object"]),
+                    event["type"].as_str().unwrap().to_owned(),
+                ));
                 if event["object"]["metadata"]["name"] == "last" {
                     return seen;
                 }
@@ -37,16 +40,20 @@ async fn every_watch_sees_every_event_once_and_in_order() {
         tokio::spawn(async move {
             let mut versions = Vec::new();
             for number in 0..WRITES {
-                let patch = json!({"metadata": {"annotations": {"n": number.to_string()}}}).to_string();
+                let patch =
+                    json!({"metadata": {"annotations": {"n": number.to_string()}}}).to_string();
                 let headers = [("content-type", "application/merge-patch+json")];
-                let reply = call(&admin, request("PATCH", &format!("{PODS}/p-{writer}"), &headers, patch)).await;
+                let reply =
+                    call(&admin, request("PATCH", &format!("{PODS}/p-{writer}"), &headers, patch))
+                        .await;
                 versions.push((version_of(&reply.expect(200)), "MODIFIED".to_owned()));
             }
             versions
         })
     }));
     let finish = async {
-        let mut expected: Vec<(u64, String)> = writing.await.into_iter().flat_map(Result::unwrap).collect();
+        let mut expected: Vec<(u64, String)> =
+            writing.await.into_iter().flat_map(Result::unwrap).collect();
         expected.sort();
         let last = server.post(PODS, &pod("last")).await.expect(201);
         expected.push((version_of(&last), "ADDED".to_owned()));

@@ -90,7 +90,10 @@ impl AuditLog {
                 if was_rotated(&path, out.get_ref()) {
                     match open(&path) {
                         Ok(file) => *out.get_mut() = file,
-                        Err(error) => tracing::error!(%error, "failed to reopen the audit log {display_path}; continuing with the old file"),
+                        Err(error) => {
+                            tracing::error!(%error, "failed to reopen the audit log {display_path}; \
+                                 continuing with the old file")
+                        }
                     }
                 }
                 let mut result = Ok(());
@@ -104,11 +107,17 @@ impl AuditLog {
                 }
                 let lost = lost.swap(0, Ordering::Relaxed);
                 if lost > 0 {
-                    tracing::error!("{lost} events are missing from the audit log {display_path}: the disk is too slow");
+                    tracing::error!(
+                        "{lost} events are missing from the audit log {display_path}: the disk is \
+                         too slow"
+                    );
                 }
             }
         };
-        let writer = std::thread::Builder::new().name("audit-log".to_owned()).spawn(write).map_err(to_error)?;
+        let writer = std::thread::Builder::new()
+            .name("audit-log".to_owned())
+            .spawn(write)
+            .map_err(to_error)?;
         Ok(AuditLog { queue: Some(queue), writer: Some(writer), dropped })
     }
 
@@ -130,15 +139,22 @@ fn was_rotated(path: &Path, file: &File) -> bool {
 }
 
 fn build_event(record: &AuditRecord<'_>) -> Value {
-    let agent = record.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let agent =
+        record.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let mut event = json!({
-        "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": record.id, "stage": "ResponseComplete",
-        "requestURI": truncate(record.uri), "verb": record.verb,
+        "kind": "Event",
+        "apiVersion": "audit.k8s.io/v1",
+        "level": "Metadata",
+        "auditID": record.id,
+        "stage": "ResponseComplete",
+        "requestURI": truncate(record.uri),
+        "verb": record.verb,
         "user": record.impersonator.unwrap_or(record.caller).user_info(),
         "sourceIPs": record.address.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "userAgent": truncate(agent),
         "responseStatus": {"metadata": {}, "code": record.code},
-        "requestReceivedTimestamp": format_micros(record.received), "stageTimestamp": format_micros(record.finished_at),
+        "requestReceivedTimestamp": format_micros(record.received),
+        "stageTimestamp": format_micros(record.finished_at),
         "annotations": {
             "authorization.k8s.io/decision": if record.reason.is_some() { "allow" } else { "forbid" },
             "authorization.k8s.io/reason": record.reason.unwrap_or_default(),
@@ -187,7 +203,13 @@ fn object_reference(target: &Target) -> Option<Value> {
         ],
         _ => return None,
     };
-    Some(Value::Object(fields.iter().filter(|(_, value)| !value.is_empty()).map(|(field, value)| (*field, json!(value))).collect()))
+    Some(Value::Object(
+        fields
+            .iter()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(field, value)| (*field, json!(value)))
+            .collect(),
+    ))
 }
 
 fn truncate(text: &str) -> &str {

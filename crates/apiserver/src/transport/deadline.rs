@@ -13,10 +13,18 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn from_query(query: &Query) -> ApiResult<Duration> {
     let Some(text) = query.non_empty("timeout") else { return Ok(REQUEST_TIMEOUT) };
-    let requested = duration::parse(text)
-        .ok_or_else(|| Status::bad_request(format!("invalid timeout specified in the request URL - {}", duration::error_message(text))))?;
+    let requested = duration::parse(text).ok_or_else(|| {
+        Status::bad_request(format!(
+            "invalid timeout specified in the request URL - {}",
+            duration::error_message(text)
+        ))
+    })?;
     // Zero or a negative value selects the default.
-    Ok(if requested.is_positive() { requested.unsigned_abs().min(REQUEST_TIMEOUT) } else { REQUEST_TIMEOUT })
+    Ok(if requested.is_positive() {
+        requested.unsigned_abs().min(REQUEST_TIMEOUT)
+    } else {
+        REQUEST_TIMEOUT
+    })
 }
 
 #[cfg(test)]

@@ -25,8 +25,15 @@ pub struct InProcess {
 }
 
 impl InProcess {
-    pub(crate) fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + 'static + use<> {
-        pipeline::handle(self.pipeline.clone(), Origin { caller: self.caller.clone(), ..Origin::default() }, request)
+    pub(crate) fn handle(
+        &self,
+        request: Request<Body>,
+    ) -> impl Future<Output = Response<Body>> + Send + 'static + use<> {
+        pipeline::handle(
+            self.pipeline.clone(),
+            Origin { caller: self.caller.clone(), ..Origin::default() },
+            request,
+        )
     }
 }
 
@@ -45,7 +52,8 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         // Boxed because tokio moves the future many times.
-        let handle = AbortOnDropHandle::new(tokio::spawn(Box::pin(self.handle(request.map(Body::new)))));
+        let handle =
+            AbortOnDropHandle::new(tokio::spawn(Box::pin(self.handle(request.map(Body::new)))));
         let unwrap_join = |result: Result<_, tokio::task::JoinError>| async move {
             match result.map_err(tokio::task::JoinError::try_into_panic) {
                 Ok(response) => Ok(response),

@@ -75,21 +75,30 @@ pub(crate) async fn serve(
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Disable resumption: a resumed session keeps its original certificate, which may have expired
     // and been renewed since.
-    (tls.session_storage, tls.send_tls13_tickets) = (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
+    (tls.session_storage, tls.send_tls13_tickets) =
+        (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (stop, stopping) = watch::channel(false);
-    let (intake, max_draining) = (Intake::new(), MAX_DRAINING_CONNECTIONS.min(max_connections.div_ceil(2)));
+    let (intake, max_draining) =
+        (Intake::new(), MAX_DRAINING_CONNECTIONS.min(max_connections.div_ceil(2)));
     let (mut tasks, mut connections) = (JoinSet::new(), Connections::default());
     loop {
         tokio::select! {
             biased;
             () = wait_for_shutdown(&mut shutdown) => break,
             // A connection whose task panicked stays in the table until it is evicted.
-            Some(finished) = tasks.join_next() => finished.into_iter().for_each(|id| connections.remove(id)),
+            Some(finished) = tasks.join_next() => finished.into_iter().for_each(
+                |id| connections.remove(id)
+            ),
             accepted = listener.accept(), if tasks.len() < max_connections + max_draining => match accepted {
                 Ok((stream, peer)) => {
                     let (id, handle) = connections.add(peer.ip(), max_connections);
-                    let serving = serve_connection(pipeline.clone(), (acceptor.clone(), intake.clone()), (stream, peer, handle), stopping.clone());
+                    let serving = serve_connection(
+                        pipeline.clone(),
+                        (acceptor.clone(), intake.clone()),
+                        (stream, peer, handle),
+                        stopping.clone()
+                    );
                     tasks.spawn(serving.map(move |()| id));
                 }
                 Err(error) => {
@@ -141,8 +150,11 @@ async fn serve_connection(
     // that use Nagle's algorithm, such as kube-rs, would delay their first request just as long.
     let _ = socket2::SockRef::from(stream.get_ref().0).set_tcp_quickack(true);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let caller = certificate.and_then(|certificate| authn::from_certificate(certificate)).map(|identity| Arc::new(identity.into_authenticated()));
-    let certificate_expiry = certificate.and_then(|certificate| authn::certificate_expiry(certificate));
+    let caller = certificate
+        .and_then(|certificate| authn::from_certificate(certificate))
+        .map(|identity| Arc::new(identity.into_authenticated()));
+    let certificate_expiry =
+        certificate.and_then(|certificate| authn::certificate_expiry(certificate));
     let state = Arc::new(ConnectionService {
         pipeline,
         intake,
@@ -156,7 +168,11 @@ async fn serve_connection(
     // Boxed because hyper moves the future several times.
     let service = service_fn(move |request| Box::pin(Arc::clone(&state).handle(request)));
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_READ_TIMEOUT)
+        .max_buf_size(MAX_HEADER_BYTES);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -209,8 +225,20 @@ struct ConnectionService {
 }
 
 impl ConnectionService {
-    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let ConnectionService { pipeline, intake, caller, certificate_expiry, peer, connection, stop, pacer } = &*self;
+    async fn handle(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Infallible> {
+        let ConnectionService {
+            pipeline,
+            intake,
+            caller,
+            certificate_expiry,
+            peer,
+            connection,
+            stop,
+            pacer,
+        } = &*self;
         let received_at = Instant::now();
         if certificate_expiry.is_some_and(|end| pipeline.now().as_second() > end) {
             // Force a reconnect, so that the client can present a renewed certificate.
@@ -219,7 +247,12 @@ impl ConnectionService {
         }
         let request = request.map(Body::new);
         intake.admit_request(caller.as_deref(), *peer, request.headers(), connection).await;
-        let origin = Origin { caller: caller.clone(), peer: Some(*peer), connection: Some(connection.clone()), stop: Some(stop.clone()) };
+        let origin = Origin {
+            caller: caller.clone(),
+            peer: Some(*peer),
+            connection: Some(connection.clone()),
+            stop: Some(stop.clone()),
+        };
         let response = pipeline::handle(Arc::clone(pipeline), origin, request).await;
         if let Some(send_at) = pacer.schedule(&response, received_at) {
             // Shutdown cuts the delay short.

@@ -94,7 +94,11 @@ impl Drop for AuditGuard<'_> {
     }
 }
 
-pub(crate) async fn handle(pipeline: Arc<Pipeline>, origin: Origin, request: Request<Body>) -> Response<Body> {
+pub(crate) async fn handle(
+    pipeline: Arc<Pipeline>,
+    origin: Origin,
+    request: Request<Body>,
+) -> Response<Body> {
     let start = Instant::now();
     let received = pipeline.audit.get().map(|_| pipeline.now());
     let (mut parts, body) = request.into_parts();
@@ -116,13 +120,22 @@ pub(crate) async fn handle(pipeline: Arc<Pipeline>, origin: Origin, request: Req
     };
     let mut seat = OnceLock::new();
     let mut audit_guard = AuditGuard { pipeline: &pipeline, request, route, id, received };
-    let result = dispatch_with_timeout(&pipeline, &mut audit_guard.request, &seat, transport_identity, &audit_guard.route, body).await;
+    let result = dispatch_with_timeout(
+        &pipeline,
+        &mut audit_guard.request,
+        &seat,
+        transport_identity,
+        &audit_guard.route,
+        body,
+    )
+    .await;
     let (request, route) = (&audit_guard.request, &audit_guard.route);
     // A proxy target reads the body itself, possibly after its response has started.
     if let Some(unread) = unread.filter(|_| result.is_err() || route.proxy_target().is_none()) {
         unread.discard(body::expects_continue(&request.headers));
     }
-    let mut response = result.unwrap_or_else(|failure| build_error_response(&failure, &request.headers));
+    let mut response =
+        result.unwrap_or_else(|failure| build_error_response(&failure, &request.headers));
     audit_guard.record(response.status().as_u16());
     let AuditGuard { request, route, id, .. } = &mut audit_guard;
     if request.reason.is_some()
@@ -131,7 +144,10 @@ pub(crate) async fn handle(pipeline: Arc<Pipeline>, origin: Origin, request: Req
     {
         response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
     }
-    response::add_common_headers(response.headers_mut(), std::mem::replace(id, HeaderValue::from_static("")));
+    response::add_common_headers(
+        response.headers_mut(),
+        std::mem::replace(id, HeaderValue::from_static("")),
+    );
     if route.verb != Verb::Watch && pretty::is_requested(&request.query, &request.headers) {
         response = pretty::indent(response).await;
     }
@@ -141,7 +157,12 @@ pub(crate) async fn handle(pipeline: Arc<Pipeline>, origin: Origin, request: Req
     if route.method == Method::HEAD {
         response::strip_body(&mut response);
     }
-    pipeline.metrics.observe(&route.target, route.verb, response.status().as_u16(), start.elapsed());
+    pipeline.metrics.observe(
+        &route.target,
+        route.verb,
+        response.status().as_u16(),
+        start.elapsed(),
+    );
     pipeline.flow_control.throttle(request, &seat).track_response(response).await
 }
 
@@ -157,18 +178,32 @@ async fn dispatch_with_timeout(
     let limit = deadline::from_query(&request.query);
     // Boxed because the future is large, and each enclosing future would store it twice and move it
     // again.
-    let work = AssertUnwindSafe(offload::run(Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body)))).catch_unwind();
+    let work = AssertUnwindSafe(offload::run(Box::pin(dispatch(
+        pipeline,
+        request,
+        seat,
+        transport_identity,
+        route,
+        body,
+    ))))
+    .catch_unwind();
     // Watches send their headers immediately, and proxied requests may take as long as the target
     // needs. Log requests are also bounded by the node client's timeout.
-    let finished =
-        if route.verb == Verb::Watch || route.proxy_target().is_some() { Ok(work.await) } else { tokio::time::timeout(limit?, work).await };
+    let finished = if route.verb == Verb::Watch || route.proxy_target().is_some() {
+        Ok(work.await)
+    } else {
+        tokio::time::timeout(limit?, work).await
+    };
     match finished {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => {
             tracing::error!(path = route.uri.path(), "a request handler panicked");
             Err(Status::internal("this request caused a panic in the server; see its log").into())
         }
-        Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", None).into()),
+        Err(_) => {
+            Err(Status::timeout("request did not complete within the allotted timeout", None)
+                .into())
+        }
     }
 }
 
@@ -176,7 +211,8 @@ async fn dispatch_with_timeout(
 fn audit_id(pipeline: &Pipeline, headers: &http::HeaderMap) -> HeaderValue {
     match headers.get(response::AUDIT_ID) {
         Some(sent) if !sent.is_empty() && sent.len() <= MAX_AUDIT_ID_BYTES => sent.clone(),
-        _ => HeaderValue::from_str(&pipeline.identifiers.uid()).unwrap_or(HeaderValue::from_static("-")),
+        _ => HeaderValue::from_str(&pipeline.identifiers.uid())
+            .unwrap_or(HeaderValue::from_static("-")),
     }
 }
 
@@ -191,12 +227,17 @@ async fn dispatch(
     let Route { method, uri, target, verb } = route;
 
     authn::take_protocol_token(&mut request.headers);
-    request.caller = authn::authenticate(&pipeline.authenticator, transport_identity, &request.headers).await?;
+    request.caller =
+        authn::authenticate(&pipeline.authenticator, transport_identity, &request.headers).await?;
 
-    if let Some(impersonated) = impersonation::apply(&pipeline.authorizer, &request.caller, &request.headers).await? {
+    if let Some(impersonated) =
+        impersonation::apply(&pipeline.authorizer, &request.caller, &request.headers).await?
+    {
         request.impersonator = Some(std::mem::replace(&mut request.caller, Arc::new(impersonated)));
     }
-    request.reason = Some(filter::authorize(&pipeline.authorizer, request, target, *verb, method, uri.path()).await?);
+    request.reason = Some(
+        filter::authorize(&pipeline.authorizer, request, target, *verb, method, uri.path()).await?,
+    );
 
     let mut throttle = pipeline.flow_control.throttle(request, seat);
     throttle.classify(&*pipeline.handlers.storage.store, target, *verb);

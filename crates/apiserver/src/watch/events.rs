@@ -16,7 +16,10 @@ use crate::{
         render::{self, Include},
     },
     error::{ApiError, ApiResult},
-    storage::{Storage, cache::DecodedObject, list_item::ListItem, list_options::ListOptions, object_json, raw_deletion},
+    storage::{
+        Storage, cache::DecodedObject, list_item::ListItem, list_options::ListOptions, object_json,
+        raw_deletion,
+    },
 };
 
 /// Marks the bookmark after the initial events of a watch-list.
@@ -41,7 +44,15 @@ impl EventWriter {
         include: Include,
         options: ListOptions,
     ) -> Self {
-        EventWriter { storage, kind, representation, encoding, include, options, columns_sent: false }
+        EventWriter {
+            storage,
+            kind,
+            representation,
+            encoding,
+            include,
+            options,
+            columns_sent: false,
+        }
     }
 
     pub(crate) fn store(&self) -> &dyn Store {
@@ -72,8 +83,13 @@ impl EventWriter {
     fn try_encode_change(&mut self, change: &Change) -> ApiResult<Bytes> {
         // A watcher without selectors needs no decoded object. That matters for large objects,
         // history and other servers' writes, which are not cached.
-        let entry = change.entry.as_ref().filter(|_| self.sends_json_objects() && self.options.selects_all());
-        if let Some(item) = entry.and_then(|entry| ListItem::try_raw(&self.storage, self.kind, entry)) {
+        let entry = change
+            .entry
+            .as_ref()
+            .filter(|_| self.sends_json_objects() && self.options.selects_all());
+        if let Some(item) =
+            entry.and_then(|entry| ListItem::try_raw(&self.storage, self.kind, entry))
+        {
             let event = if change.previous.is_some() { "MODIFIED" } else { "ADDED" };
             if let Some(decoded) = self.storage.decoded.get_cached(self.kind, item.entry) {
                 return Ok(decoded.line(event));
@@ -97,7 +113,10 @@ impl EventWriter {
     /// Encodes a deletion without decoding the object. Returns `None` if `change` is not a deletion
     /// or needs a full decode.
     fn encode_raw_deletion(&self, change: &Change) -> Option<Bytes> {
-        let previous = change.previous.as_ref().filter(|_| change.entry.is_none() && self.sends_json_objects())?;
+        let previous = change
+            .previous
+            .as_ref()
+            .filter(|_| change.entry.is_none() && self.sends_json_objects())?;
         if !self.options.prefilter.may_match(&previous.key, &previous.value) {
             return Some(Bytes::new());
         }
@@ -107,7 +126,12 @@ impl EventWriter {
         if !self.options.selects_all() && !self.options.matches_raw(self.kind, &previous.value)? {
             return Some(Bytes::new());
         }
-        let object = raw_deletion::last_state(self.kind, previous, change.revision, self.storage.removed_at(change.revision))?;
+        let object = raw_deletion::last_state(
+            self.kind,
+            previous,
+            change.revision,
+            self.storage.removed_at(change.revision),
+        )?;
         Some(object_json::encode_event("DELETED", &object).into())
     }
 
@@ -115,31 +139,52 @@ impl EventWriter {
         let current = self.get_if_matching(change.entry.as_ref())?;
         // Decode the previous state only when it matters: with selectors, or for a deletion.
         let previous = change.previous.as_ref();
-        let matched = if self.options.selects_all() { previous.is_some() } else { self.get_if_matching(previous)?.is_some() };
+        let matched = if self.options.selects_all() {
+            previous.is_some()
+        } else {
+            self.get_if_matching(previous)?.is_some()
+        };
         Ok(match (current, matched, &change.previous) {
             (Some(decoded), true, _) => Some(("MODIFIED", decoded)),
             (Some(decoded), false, _) => Some(("ADDED", decoded)),
-            (None, true, Some(entry)) => {
-                Some(("DELETED", self.storage.decoded.last_state(self.kind, entry, change, self.storage.removed_at(change.revision))?))
-            }
+            (None, true, Some(entry)) => Some((
+                "DELETED",
+                self.storage.decoded.last_state(
+                    self.kind,
+                    entry,
+                    change,
+                    self.storage.removed_at(change.revision),
+                )?,
+            )),
             _ => None,
         })
     }
 
     /// Returns the entry's object if it matches the selectors.
     fn get_if_matching(&self, entry: Option<&Entry>) -> ApiResult<Option<Arc<DecodedObject>>> {
-        let Some(entry) = entry.filter(|entry| self.options.prefilter.may_match(&entry.key, &entry.value)) else { return Ok(None) };
+        let Some(entry) =
+            entry.filter(|entry| self.options.prefilter.may_match(&entry.key, &entry.value))
+        else {
+            return Ok(None);
+        };
         let decoded = self.storage.decoded.get(self.kind, entry)?;
-        Ok(Some(decoded).filter(|decoded| self.options.selects_all() || self.options.matches(self.kind, &decoded.object)))
+        Ok(Some(decoded).filter(|decoded| {
+            self.options.selects_all() || self.options.matches(self.kind, &decoded.object)
+        }))
     }
 
     /// Encodes a BOOKMARK event, from whose `revision` the client can resume.
     pub(crate) fn bookmark(&mut self, revision: Revision, initial_end: bool) -> Vec<u8> {
-        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        let mut metadata =
+            json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
         if initial_end {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
         }
-        let object = json!({"kind": self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata});
+        let object = json!({
+            "kind": self.kind.kind,
+            "apiVersion": self.kind.api_version(),
+            "metadata": metadata,
+        });
         self.render_event("BOOKMARK", &object)
     }
 
@@ -155,11 +200,21 @@ impl EventWriter {
             Representation::Table { version } => {
                 let mut metadata = Map::new();
                 metadata.insert("resourceVersion", object["metadata"]["resourceVersion"].clone());
-                if let Some(annotations) = object["metadata"].get("annotations").filter(|_| event == "BOOKMARK") {
+                if let Some(annotations) =
+                    object["metadata"].get("annotations").filter(|_| event == "BOOKMARK")
+                {
                     metadata.insert("annotations", annotations.clone());
                 }
                 let columns = !std::mem::replace(&mut self.columns_sent, true);
-                render::single_row_table(&self.storage.clock, self.kind, object, metadata, version, self.include, columns)
+                render::single_row_table(
+                    &self.storage.clock,
+                    self.kind,
+                    object,
+                    metadata,
+                    version,
+                    self.include,
+                    columns,
+                )
             }
         };
         self.encode(event, &converted)
@@ -176,7 +231,9 @@ impl EventWriter {
 
 /// Like `object_json::encode_event`, for a list item.
 fn write_line(event: &str, item: ListItem<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
-    [r#"{"type":""#, event, r#"","object":"#].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+    [r#"{"type":""#, event, r#"","object":"#]
+        .iter()
+        .for_each(|part| out.extend_from_slice(part.as_bytes()));
     item.write_json(out)?;
     out.extend_from_slice(b"}\n");
     Ok(())

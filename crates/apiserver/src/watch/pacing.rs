@@ -35,7 +35,8 @@ impl PacedWatch {
 
     /// Records a write and schedules the next allowed one.
     pub(crate) fn record_write(&mut self) {
-        let pause = Duration::from_secs(self.permit.share_divisor() as u64) / WATCH_WRITES_PER_SECOND;
+        let pause =
+            Duration::from_secs(self.permit.share_divisor() as u64) / WATCH_WRITES_PER_SECOND;
         // Timers have millisecond resolution.
         self.next = (pause >= Duration::from_millis(1)).then(|| Instant::now() + pause);
     }
@@ -63,10 +64,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn paces_only_clients_with_many_watches() {
         let watches = Arc::new(LongRunning::default());
-        let open_watch = |client_id| PacedWatch::new(watches.open(client_id, MAX_OPEN_WATCHES, "").unwrap());
+        let open_watch =
+            |client_id| PacedWatch::new(watches.open(client_id, MAX_OPEN_WATCHES, "").unwrap());
         let mut many = Vec::from([[1, 1]; 998].map(open_watch));
         for watch in &mut [[1, 2], [2, 1]].map(open_watch) {
-            assert_eq!([measure_delay(&mut many[0]).await, measure_delay(watch).await], [Duration::from_millis(100), Duration::ZERO]);
+            assert_eq!(
+                [measure_delay(&mut many[0]).await, measure_delay(watch).await],
+                [Duration::from_millis(100), Duration::ZERO]
+            );
         }
         many.truncate(1);
         assert_eq!(measure_delay(&mut many[0]).await, Duration::ZERO);

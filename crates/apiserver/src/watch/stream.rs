@@ -71,7 +71,9 @@ impl Events {
         let current = writer.store().revision().await?;
         let (changes, pending) = match writer.store().watch(&prefix, after.min(current)).await {
             Ok(changes) => (Some(changes), initial),
-            Err(StoreError::Compacted { requested, oldest }) => (None, VecDeque::from([writer.error(&error::too_old(requested, oldest))])),
+            Err(StoreError::Compacted { requested, oldest }) => {
+                (None, VecDeque::from([writer.error(&error::too_old(requested, oldest))]))
+            }
             Err(error) => return Err(error.into()),
         };
         let mut bookmarks = tokio::time::interval(BOOKMARK_INTERVAL);
@@ -156,7 +158,9 @@ impl Events {
 
     /// Queues all available live changes. History can be long, so it is only read on demand.
     fn catch_up(&mut self) {
-        while let Some(Ok(batch)) = self.changes.as_mut().filter(|changes| changes.is_live()).map(Watch::try_recv) {
+        while let Some(Ok(batch)) =
+            self.changes.as_mut().filter(|changes| changes.is_live()).map(Watch::try_recv)
+        {
             self.enqueue(batch);
         }
     }
@@ -168,11 +172,21 @@ impl Events {
         // server does, and each watch renewal would move a worker to a new thread while the old one
         // keeps its pages.
         let Some((seats, flow)) = &self.catch_up_queue else { return self.enqueue(batch) };
-        let history = batch.iter().flat_map(|changes| changes.iter()).take_while(|change| change.revision <= self.history_end);
-        let bytes = history.filter_map(|change| change.entry.as_ref().or(change.previous.as_ref())).map(|entry| entry.value.len()).sum();
+        let history = batch
+            .iter()
+            .flat_map(|changes| changes.iter())
+            .take_while(|change| change.revision <= self.history_end);
+        let bytes = history
+            .filter_map(|change| change.entry.as_ref().or(change.previous.as_ref()))
+            .map(|entry| entry.value.len())
+            .sum();
         // Proceed without a seat after the timeout: a seat granted to a watch whose connection has
         // stopped polling is never released.
-        let _seat = if bytes >= LARGE_BYTES { tokio::time::timeout(SEAT_TIMEOUT, seats.acquire(flow)).await.ok() } else { None };
+        let _seat = if bytes >= LARGE_BYTES {
+            tokio::time::timeout(SEAT_TIMEOUT, seats.acquire(flow)).await.ok()
+        } else {
+            None
+        };
         offload::compute(bytes, || self.enqueue(batch));
     }
 
@@ -268,9 +282,11 @@ mod tests {
     use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
 
     use super::*;
-    use crate::codec::{negotiation::Representation, render::Include};
     use crate::{
-        codec::negotiation::Encoding,
+        codec::{
+            negotiation::{Encoding, Representation},
+            render::Include,
+        },
         storage::{Storage, keys, list_options::ListOptions},
     };
 
@@ -283,7 +299,13 @@ mod tests {
             changes: Some(changes),
             prefix: keys::collection(kind, None),
             lag_error: None,
-            writer: EventWriter::new(storage.clone(), kind, shape, Include::Metadata, ListOptions::default()),
+            writer: EventWriter::new(
+                storage.clone(),
+                kind,
+                shape,
+                Include::Metadata,
+                ListOptions::default(),
+            ),
             last_revision: 1,
             history_end: 1,
             catch_up_queue: None,
@@ -313,11 +335,17 @@ mod tests {
     #[tokio::test]
     async fn sends_nothing_long_after_deadline() {
         let server = crate::tests::server().await;
-        let mut events = events(&server.api.storage, server.api.storage.store.watch("/core/configmaps/", 1).await.unwrap());
+        let mut events = events(
+            &server.api.storage,
+            server.api.storage.store.watch("/core/configmaps/", 1).await.unwrap(),
+        );
         tokio::time::pause();
         tokio::time::advance(3 * BOOKMARK_INTERVAL).await;
         tokio::time::resume();
-        server.post(crate::tests::CONFIGMAPS, &piecework_json::json!({"metadata": {"name": "later"}})).await.expect(201);
+        server
+            .post(crate::tests::CONFIGMAPS, &piecework_json::json!({"metadata": {"name": "later"}}))
+            .await
+            .expect(201);
         assert_eq!(next_text(&mut events).await, None);
     }
 
@@ -329,15 +357,20 @@ mod tests {
         let store = EmbeddedStore::open(directory.path(), options).unwrap();
         for value in ["a", "b", "c"] {
             let value = format!(r#"{{"metadata":{{"name":"m"}},"data":{{"x":"{value}"}}}}"#).into();
-            let put = Op::Put { key: "/core/configmaps/n/m".into(), expect: Expect::Anything, value };
+            let put =
+                Op::Put { key: "/core/configmaps/n/m".into(), expect: Expect::Anything, value };
             store.commit(Transaction { ops: vec![put], relaxed: false }).await.unwrap();
         }
-        let mut events = events(&server.api.storage, store.watch("/core/configmaps/", 1).await.unwrap());
+        let mut events =
+            events(&server.api.storage, store.watch("/core/configmaps/", 1).await.unwrap());
         assert!(!events.changes.as_ref().unwrap().is_live());
         events.bookmark().await;
         assert_eq!(events.pending.len(), 1, "only the bookmark should be queued");
         let bookmark = next_text(&mut events).await.unwrap();
-        assert!(bookmark.contains("BOOKMARK") && bookmark.contains(r#""resourceVersion":"1""#), "{bookmark}");
+        assert!(
+            bookmark.contains("BOOKMARK") && bookmark.contains(r#""resourceVersion":"1""#),
+            "{bookmark}"
+        );
         let first = next_text(&mut events).await.unwrap();
         assert!(first.contains("ADDED") && first.contains(r#""x":"a""#), "{first}");
     }

@@ -3,16 +3,20 @@
 //! The last-applied annotation records which fields the manifest owns. Fields set by other clients
 //! are preserved.
 
-use super::select::{check_namespace, namespace};
-use crate::client::with_query;
-use crate::discovery::{Resource, Resources};
-use crate::error::Failure;
-use crate::limits::APPLY_ATTEMPTS;
-use crate::options::{ApplyOptions, Scope};
-use crate::output::{Format, json, without_managed_fields, yaml};
-use crate::three_way_merge::{LAST_APPLIED, last_applied_text, patch};
-use crate::{Context, manifest};
 use serde_json::Value;
+
+use super::select::{check_namespace, namespace};
+use crate::{
+    Context,
+    client::with_query,
+    discovery::{Resource, Resources},
+    error::Failure,
+    limits::APPLY_ATTEMPTS,
+    manifest,
+    options::{ApplyOptions, Scope},
+    output::{Format, json, without_managed_fields, yaml},
+    three_way_merge::{LAST_APPLIED, last_applied_text, patch},
+};
 
 /// The field manager of kubectl's client-side apply.
 const FIELD_MANAGER: &str = "kubectl-client-side-apply";
@@ -43,8 +47,11 @@ impl Outcome {
 /// end.
 pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failure> {
     let format = Format::parse(options.output.as_deref())?;
-    if !matches!(format, Format::Table { wide: false } | Format::Name | Format::Json | Format::Yaml) {
-        return Err(Failure::usage("unsupported output format for `apply`; use name, json or yaml"));
+    if !matches!(format, Format::Table { wide: false } | Format::Name | Format::Json | Format::Yaml)
+    {
+        return Err(Failure::usage(
+            "unsupported output format for `apply`; use name, json or yaml",
+        ));
     }
     let objects = manifest::read_all(&options.filenames)?;
     let resources = Resources::discover(&context.server).await?;
@@ -58,11 +65,17 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
     for object in objects {
         match apply_one(context, &resources, &options.scope, object, validation, dry_run).await {
             Ok((resource, outcome, stored)) => {
-                let title = format!("{}/{}", resource.full_singular(), stored["metadata"]["name"].as_str().unwrap_or_default());
+                let title = format!(
+                    "{}/{}",
+                    resource.full_singular(),
+                    stored["metadata"]["name"].as_str().unwrap_or_default()
+                );
                 let suffix = if dry_run.is_empty() { "" } else { " (server dry run)" };
                 context.terminal.report(&match format {
                     Format::Json => json::pretty(&without_managed_fields(&stored)),
-                    Format::Yaml => format!("---\n{}", yaml::print(&without_managed_fields(&stored))),
+                    Format::Yaml => {
+                        format!("---\n{}", yaml::print(&without_managed_fields(&stored)))
+                    }
                     Format::Name => format!("{title}\n"),
                     _ => format!("{title} {}{suffix}\n", outcome.as_str()),
                 })?;
@@ -93,7 +106,8 @@ pub async fn apply_one(
         let prefix = desired["metadata"]["generateName"].as_str().unwrap_or_default();
         return Err(Failure::usage(format!("from {prefix}: cannot use generate name with apply")));
     };
-    let manifest_namespace = desired["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).map(str::to_string);
+    let manifest_namespace =
+        desired["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).map(str::to_string);
     check_namespace(scope, manifest_namespace.as_deref())?;
     let namespace = manifest_namespace.unwrap_or_else(|| namespace(context, scope).to_string());
     if resource.namespaced {
@@ -101,42 +115,72 @@ pub async fn apply_one(
     }
     add_last_applied(&mut desired)?;
     // A resource version in the manifest is a precondition.
-    let manifest_version = desired["metadata"]["resourceVersion"].as_str().filter(|version| !version.is_empty()).map(Value::from);
-    let query = [("fieldManager", FIELD_MANAGER), ("fieldValidation", validation), ("dryRun", dry_run)];
+    let manifest_version = desired["metadata"]["resourceVersion"]
+        .as_str()
+        .filter(|version| !version.is_empty())
+        .map(Value::from);
+    let query =
+        [("fieldManager", FIELD_MANAGER), ("fieldValidation", validation), ("dryRun", dry_run)];
     let path = resource.object_path(&namespace, &name);
     for attempt in 1.. {
         let live = match context.server.get(&path).await {
             Ok(live) => live,
             Err(failure) if failure.is_not_found() => {
                 remove_resource_version(&mut desired);
-                match context.server.post(&with_query(&resource.collection_path(Some(&namespace)), &query), &desired).await {
+                match context
+                    .server
+                    .post(
+                        &with_query(&resource.collection_path(Some(&namespace)), &query),
+                        &desired,
+                    )
+                    .await
+                {
                     Ok(stored) => return Ok((resource, Outcome::Created, stored)),
                     // Another client created it first, so retry as a patch.
-                    Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS && has_reason(&failure, "AlreadyExists") => continue,
+                    Err(failure)
+                        if failure.code() == 409
+                            && attempt < APPLY_ATTEMPTS
+                            && has_reason(&failure, "AlreadyExists") =>
+                    {
+                        continue;
+                    }
                     Err(failure) => return Err(failure),
                 }
             }
             Err(failure) => return Err(failure),
         };
         let last = last_applied(context, &resource, &name, &live)?;
-        let mut change = patch(&without_server_fields(last), &without_server_fields(desired.clone()), &live);
+        let mut change =
+            patch(&without_server_fields(last), &without_server_fields(desired.clone()), &live);
         if change.as_object().is_some_and(serde_json::Map::is_empty) {
             return Ok((resource, Outcome::Unchanged, live));
         }
         // A merge patch replaces whole lists, so it must apply to exactly the version that was
         // read.
-        change["metadata"]["resourceVersion"] = manifest_version.as_ref().unwrap_or(&live["metadata"]["resourceVersion"]).clone();
+        change["metadata"]["resourceVersion"] =
+            manifest_version.as_ref().unwrap_or(&live["metadata"]["resourceVersion"]).clone();
         match context.server.merge_patch(&with_query(&path, &query), &change).await {
             Ok(stored) => {
-                let is_unchanged = stored["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
-                let outcome = if is_unchanged && dry_run.is_empty() { Outcome::Unchanged } else { Outcome::Configured };
+                let is_unchanged =
+                    stored["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
+                let outcome = if is_unchanged && dry_run.is_empty() {
+                    Outcome::Unchanged
+                } else {
+                    Outcome::Configured
+                };
                 return Ok((resource, outcome, stored));
             }
-            Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS && manifest_version.is_none() => {}
+            Err(failure)
+                if failure.code() == 409
+                    && attempt < APPLY_ATTEMPTS
+                    && manifest_version.is_none() => {}
             Err(failure) => return Err(failure),
         }
     }
-    Err(Failure::usage(format!("failed to apply {}/{name}: too many conflicting updates; try again", resource.full_singular())))
+    Err(Failure::usage(format!(
+        "failed to apply {}/{name}: too many conflicting updates; try again",
+        resource.full_singular()
+    )))
 }
 
 /// Records the manifest in its own last-applied annotation.
@@ -144,7 +188,10 @@ fn add_last_applied(desired: &mut Value) -> Result<(), Failure> {
     let text = last_applied_text(desired);
     let metadata = &mut desired["metadata"];
     if !(metadata["annotations"].is_object() || metadata["annotations"].is_null()) {
-        return Err(Failure::usage(format!("{}: metadata.annotations must be a map of `name: value`", metadata["name"])));
+        return Err(Failure::usage(format!(
+            "{}: metadata.annotations must be a map of `name: value`",
+            metadata["name"]
+        )));
     }
     metadata["annotations"][LAST_APPLIED] = serde_json::json!(text);
     Ok(())
@@ -152,17 +199,26 @@ fn add_last_applied(desired: &mut Value) -> Result<(), Failure> {
 
 /// Returns the last applied manifest. Warns and returns an empty object if the annotation is
 /// missing.
-fn last_applied(context: &Context, resource: &Resource, name: &str, live: &Value) -> Result<Value, Failure> {
+fn last_applied(
+    context: &Context,
+    resource: &Resource,
+    name: &str,
+    live: &Value,
+) -> Result<Value, Failure> {
     let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else {
         context.terminal.error(&format!(
-            "Warning: resource {}/{name} is missing the {LAST_APPLIED} annotation which is required by apply. It will be patched automatically.",
+            "Warning: resource {}/{name} is missing the {LAST_APPLIED} annotation which is \
+             required by apply. It will be patched automatically.",
             resource.plural
         ));
         return Ok(serde_json::json!({}));
     };
-    serde_json::from_str(text)
-        .map(Value::Object)
-        .map_err(|e| Failure::usage(format!("{}/{name}: the {LAST_APPLIED} annotation is not a JSON object: {e}", resource.full_singular())))
+    serde_json::from_str(text).map(Value::Object).map_err(|e| {
+        Failure::usage(format!(
+            "{}/{name}: the {LAST_APPLIED} annotation is not a JSON object: {e}",
+            resource.full_singular()
+        ))
+    })
 }
 
 /// Removes the resource version so that `get -o yaml` output can be created again, as kubectl does.
@@ -179,7 +235,9 @@ fn has_reason(failure: &Failure, reason: &str) -> bool {
 /// Strips server-managed fields so that reapplying `get -o yaml` output does not conflict.
 fn without_server_fields(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
-        for field in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink"] {
+        for field in
+            ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink"]
+        {
             metadata.remove(field);
         }
     }

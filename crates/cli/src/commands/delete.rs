@@ -1,15 +1,19 @@
 //! The `delete` command: deletes objects by name, manifest or label, and watches until they are
 //! gone.
 
-use super::select::{SelectedObject, Selection, select};
-use crate::Context;
-use crate::discovery::Resources;
-use crate::error::Failure;
-use crate::options::DeleteOptions;
-use crate::watcher::{Change, follow};
+use std::{pin::pin, time::Duration};
+
 use futures::StreamExt;
 use serde_json::{Value, json};
-use std::{pin::pin, time::Duration};
+
+use super::select::{SelectedObject, Selection, select};
+use crate::{
+    Context,
+    discovery::Resources,
+    error::Failure,
+    options::DeleteOptions,
+    watcher::{Change, follow},
+};
 
 /// Deletes the selected objects and prints one line for each.
 ///
@@ -31,13 +35,15 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     if matches!(options.cascade.as_str(), "true" | "false") {
         let replacement = if options.cascade == "true" { "background" } else { "orphan" };
         context.terminal.error(&format!(
-            "warning: --cascade={} is deprecated (boolean value) and can be replaced with --cascade={replacement}.",
+            "warning: --cascade={} is deprecated (boolean value) and can be replaced with \
+             --cascade={replacement}.",
             options.cascade
         ));
     }
     if options.force && options.grace_period == 0 {
         context.terminal.error(
-            "Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely.",
+            "Warning: Immediate deletion does not wait for confirmation that the running resource \
+             has been terminated. The resource may continue to run on the cluster indefinitely.",
         );
     }
     if selected.is_empty() {
@@ -49,16 +55,28 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     for object in selected {
         match context.server.delete(&object.path(), &body).await {
             Ok(response) => {
-                let verb = if options.force && options.grace_period == 0 { "force deleted" } else { "deleted" };
+                let verb = if options.force && options.grace_period == 0 {
+                    "force deleted"
+                } else {
+                    "deleted"
+                };
                 context.terminal.report(&match options.output.as_deref() {
                     Some(_) => format!("{}\n", object.qualified_name()),
-                    None => format!("{} \"{}\" {verb}\n", object.resource.full_singular(), object.name),
+                    None => {
+                        format!("{} \"{}\" {verb}\n", object.resource.full_singular(), object.name)
+                    }
                 })?;
-                let uid = response["details"]["uid"].as_str().or(response["metadata"]["uid"].as_str()).unwrap_or_default().to_string();
+                let uid = response["details"]["uid"]
+                    .as_str()
+                    .or(response["metadata"]["uid"].as_str())
+                    .unwrap_or_default()
+                    .to_string();
                 pending.push((object, uid));
             }
             // A missing object is an error only if it was selected by name or manifest.
-            Err(failure) if failure.is_not_found() && (options.ignore_not_found || options.all || options.selector.is_some()) => {}
+            Err(failure)
+                if failure.is_not_found()
+                    && (options.ignore_not_found || options.all || options.selector.is_some()) => {}
             Err(failure) => failures.push(failure),
         }
     }
@@ -80,7 +98,8 @@ fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
         "foreground" => "Foreground",
         _ => "Orphan",
     };
-    let mut body = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
+    let mut body =
+        json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
     let grace = if options.now { 1 } else { options.grace_period };
     if grace == 0 && !options.force {
         // As in kubectl, a zero grace period without `--force` still waits for the node to confirm.
@@ -89,7 +108,9 @@ fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
         body["gracePeriodSeconds"] = json!(grace);
     }
     if options.force && grace > 0 {
-        return Err(Failure::usage("--force and --grace-period greater than 0 cannot be specified together"));
+        return Err(Failure::usage(
+            "--force and --grace-period greater than 0 cannot be specified together",
+        ));
     }
     if options.force && grace < 0 {
         body["gracePeriodSeconds"] = json!(0);
@@ -102,16 +123,26 @@ fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
 /// # Errors
 ///
 /// Fails if the watch fails or `timeout` expires.
-pub async fn wait_for_deletion(context: &Context, object: &SelectedObject, uid: &str, timeout: Option<Duration>) -> Result<(), Failure> {
+pub async fn wait_for_deletion(
+    context: &Context,
+    object: &SelectedObject,
+    uid: &str,
+    timeout: Option<Duration>,
+) -> Result<(), Failure> {
     let waiting = async {
         let mut changes = pin!(follow(&context.server, &object.watch_path()));
-        let is_target = |item: &Value| item["metadata"]["name"] == *object.name && (uid.is_empty() || item["metadata"]["uid"] == *uid);
+        let is_target = |item: &Value| {
+            item["metadata"]["name"] == *object.name
+                && (uid.is_empty() || item["metadata"]["uid"] == *uid)
+        };
         while let Some(change) = changes.next().await {
             let is_deleted = match change? {
                 Change::Listed(items) => !items.iter().any(is_target),
                 Change::Deleted(item) => is_target(&item),
                 // A different UID means that the object was deleted and recreated.
-                Change::Changed(item) => item["metadata"]["name"] == *object.name && !is_target(&item),
+                Change::Changed(item) => {
+                    item["metadata"]["name"] == *object.name && !is_target(&item)
+                }
             };
             if is_deleted {
                 return Ok(());
@@ -123,7 +154,10 @@ pub async fn wait_for_deletion(context: &Context, object: &SelectedObject, uid: 
         None => waiting.await,
         Some(timeout) => match tokio::time::timeout(timeout, waiting).await {
             Ok(result) => result,
-            Err(_) => Err(Failure::usage(format!("timed out waiting for the deletion of {}", object.qualified_name()))),
+            Err(_) => Err(Failure::usage(format!(
+                "timed out waiting for the deletion of {}",
+                object.qualified_name()
+            ))),
         },
     }
 }

@@ -1,17 +1,24 @@
 //! The `get` command: prints server-side Tables or full objects, and optionally watches for
 //! changes.
 
-use super::select::namespace;
-use crate::client::{Event, JSON, TABLE, with_query};
-use crate::discovery::{Resource, Resources};
-use crate::error::Failure;
-use crate::limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT};
-use crate::options::GetOptions;
-use crate::output::table::{Style, Table, from_objects};
-use crate::output::{Format, json, without_managed_fields, yaml};
-use crate::{Context, target, watcher};
 use futures::StreamExt;
 use serde_json::Value;
+
+use super::select::namespace;
+use crate::{
+    Context,
+    client::{Event, JSON, TABLE, with_query},
+    discovery::{Resource, Resources},
+    error::Failure,
+    limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+    options::GetOptions,
+    output::{
+        Format, json,
+        table::{Style, Table, from_objects},
+        without_managed_fields, yaml,
+    },
+    target, watcher,
+};
 
 /// A resource type and the names to fetch. An empty list means all objects.
 struct ResourceQuery<'a> {
@@ -39,9 +46,13 @@ pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> 
     for target in &targets {
         for resource in resources.find_all(&target.kind)? {
             if options.all_namespaces && resource.namespaced && !target.names.is_empty() {
-                return Err(Failure::usage("a resource cannot be retrieved by name across all namespaces"));
+                return Err(Failure::usage(
+                    "a resource cannot be retrieved by name across all namespaces",
+                ));
             }
-            if !target.names.is_empty() && (options.selector.is_some() || options.field_selector.is_some()) {
+            if !target.names.is_empty()
+                && (options.selector.is_some() || options.field_selector.is_some())
+            {
                 return Err(Failure::usage("selectors and names cannot be combined"));
             }
             queries.push(ResourceQuery { resource, names: target.names.clone() });
@@ -57,7 +68,8 @@ pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> 
 }
 
 fn collection_path(context: &Context, options: &GetOptions, resource: &Resource) -> String {
-    let namespace = if options.all_namespaces { None } else { Some(namespace(context, &options.scope)) };
+    let namespace =
+        if options.all_namespaces { None } else { Some(namespace(context, &options.scope)) };
     with_query(
         &resource.collection_path(namespace),
         &[
@@ -68,7 +80,11 @@ fn collection_path(context: &Context, options: &GetOptions, resource: &Resource)
 }
 
 /// Returns the collection path to watch, filtered by name if one was given.
-fn watch_path(context: &Context, options: &GetOptions, ResourceQuery { resource, names }: &ResourceQuery<'_>) -> String {
+fn watch_path(
+    context: &Context,
+    options: &GetOptions,
+    ResourceQuery { resource, names }: &ResourceQuery<'_>,
+) -> String {
     let Some(name) = names.first() else { return collection_path(context, options, resource) };
     let all = resource.collection_path(Some(namespace(context, &options.scope)));
     with_query(&all, &[("fieldSelector", &format!("metadata.name={name}"))])
@@ -80,7 +96,10 @@ fn is_ignored(options: &GetOptions, failure: &Failure) -> bool {
 
 /// Records a 403 in `failures` instead of returning it, so that other resource types are still
 /// printed.
-fn defer_forbidden<T>(result: Result<T, Failure>, failures: &mut Vec<Failure>) -> Result<Option<T>, Failure> {
+fn defer_forbidden<T>(
+    result: Result<T, Failure>,
+    failures: &mut Vec<Failure>,
+) -> Result<Option<T>, Failure> {
     match result {
         Err(failure) if failure.code() == 403 => {
             failures.push(failure);
@@ -90,7 +109,12 @@ fn defer_forbidden<T>(result: Result<T, Failure>, failures: &mut Vec<Failure>) -
     }
 }
 
-async fn print_tables(context: &Context, options: &GetOptions, queries: &[ResourceQuery<'_>], wide: bool) -> Result<(), Failure> {
+async fn print_tables(
+    context: &Context,
+    options: &GetOptions,
+    queries: &[ResourceQuery<'_>],
+    wide: bool,
+) -> Result<(), Failure> {
     let mut failures = Vec::new();
     let mut printed = false;
     for query in queries {
@@ -123,11 +147,20 @@ async fn print_tables(context: &Context, options: &GetOptions, queries: &[Resour
             printed = true;
         }
         if options.watch && failures.is_empty() {
-            return watch_table(context, &watch_path(context, options, query), WatchStart { version, is_list_version: query.names.is_empty() }, table, &style)
-                .await;
+            return watch_table(
+                context,
+                &watch_path(context, options, query),
+                WatchStart { version, is_list_version: query.names.is_empty() },
+                table,
+                &style,
+            )
+            .await;
         }
     }
-    if !printed && failures.is_empty() && !(options.ignore_not_found && queries.iter().any(|w| !w.names.is_empty())) {
+    if !printed
+        && failures.is_empty()
+        && !(options.ignore_not_found && queries.iter().any(|w| !w.names.is_empty()))
+    {
         let cluster_wide = options.all_namespaces || queries.iter().all(|w| !w.resource.namespaced);
         context.terminal.error(&if cluster_wide {
             "No resources found".to_string()
@@ -147,7 +180,11 @@ async fn fetch_tables(
 ) -> Result<Vec<Value>, Failure> {
     let mut responses = Vec::new();
     for name in names {
-        match context.server.get_as(&resource.object_path(namespace(context, &options.scope), name), TABLE).await {
+        match context
+            .server
+            .get_as(&resource.object_path(namespace(context, &options.scope), name), TABLE)
+            .await
+        {
             Ok(response) => responses.push(response),
             Err(failure) if is_ignored(options, &failure) => {}
             Err(failure) => failures.push(failure),
@@ -159,8 +196,14 @@ async fn fetch_tables(
     let path = collection_path(context, options, resource);
     let mut continue_token = String::new();
     loop {
-        let page = with_query(&path, &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)]);
-        let Some(response) = defer_forbidden(context.server.get_as(&page, TABLE).await, failures)? else { return Ok(responses) };
+        let page = with_query(
+            &path,
+            &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)],
+        );
+        let Some(response) = defer_forbidden(context.server.get_as(&page, TABLE).await, failures)?
+        else {
+            return Ok(responses);
+        };
         continue_token = response["metadata"]["continue"].as_str().unwrap_or_default().to_string();
         responses.push(response);
         if continue_token.is_empty() {
@@ -181,7 +224,13 @@ fn as_table(response: Value, context: &Context) -> Value {
     }
 }
 
-async fn watch_table(context: &Context, path: &str, since: WatchStart, mut table: Table, style: &Style) -> Result<(), Failure> {
+async fn watch_table(
+    context: &Context,
+    path: &str,
+    since: WatchStart,
+    mut table: Table,
+    style: &Style,
+) -> Result<(), Failure> {
     watch(context, path, since, TABLE, async |object| {
         table.add(&as_table(object, context), style);
         context.terminal.write(table.print().as_bytes())
@@ -202,7 +251,10 @@ async fn watch(
     // current state.
     let mut version = if since.is_list_version { printed_version.clone() } else { String::new() };
     loop {
-        let path = with_query(path, &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)]);
+        let path = with_query(
+            path,
+            &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)],
+        );
         let mut events = context.server.watch(&path, accept).await?;
         let mut received_event = false;
         // Reconnect after a long silence, because a dead host never closes the connection.
@@ -210,9 +262,13 @@ async fn watch(
             received_event = true;
             let event = event?;
             let is_change = !matches!(event, Event::Bookmark(_));
-            let (Event::Added(object) | Event::Modified(object) | Event::Deleted(object) | Event::Bookmark(object)) = event;
-            let newest =
-                object["rows"][0]["object"]["metadata"]["resourceVersion"].as_str().or(object["metadata"]["resourceVersion"].as_str());
+            let (Event::Added(object)
+            | Event::Modified(object)
+            | Event::Deleted(object)
+            | Event::Bookmark(object)) = event;
+            let newest = object["rows"][0]["object"]["metadata"]["resourceVersion"]
+                .as_str()
+                .or(object["metadata"]["resourceVersion"].as_str());
             if let Some(newest) = newest {
                 version = newest.to_string();
             }
@@ -226,22 +282,39 @@ async fn watch(
     }
 }
 
-async fn print_objects(context: &Context, options: &GetOptions, queries: &[ResourceQuery<'_>], format: &Format) -> Result<(), Failure> {
+async fn print_objects(
+    context: &Context,
+    options: &GetOptions,
+    queries: &[ResourceQuery<'_>],
+    format: &Format,
+) -> Result<(), Failure> {
     let mut failures = Vec::new();
     let mut found: Vec<(&Resource, Value)> = Vec::new();
     let mut version = String::new();
     for ResourceQuery { resource, names } in queries {
         if names.is_empty() {
-            let result = watcher::list(&context.server, &collection_path(context, options, resource)).await;
-            let Some((items, list_version)) = defer_forbidden(result, &mut failures)? else { continue };
+            let result =
+                watcher::list(&context.server, &collection_path(context, options, resource)).await;
+            let Some((items, list_version)) = defer_forbidden(result, &mut failures)? else {
+                continue;
+            };
             version = list_version;
-            found.extend(items.into_iter().map(|item| (*resource, watcher::with_type_meta(item, &resource.api_version(), &resource.kind))));
+            found.extend(items.into_iter().map(|item| {
+                (*resource, watcher::with_type_meta(item, &resource.api_version(), &resource.kind))
+            }));
             continue;
         }
         for name in names {
-            match context.server.get(&resource.object_path(namespace(context, &options.scope), name)).await {
+            match context
+                .server
+                .get(&resource.object_path(namespace(context, &options.scope), name))
+                .await
+            {
                 Ok(object) => {
-                    version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_string();
+                    version = object["metadata"]["resourceVersion"]
+                        .as_str()
+                        .unwrap_or_default()
+                        .to_string();
                     found.push((resource, object));
                 }
                 Err(failure) if is_ignored(options, &failure) => {}
@@ -264,7 +337,12 @@ async fn print_objects(context: &Context, options: &GetOptions, queries: &[Resou
         }
     } else if failures.is_empty() || !found.is_empty() {
         let items: Vec<Value> = found.iter().map(|(_, object)| object.clone()).collect();
-        let list = serde_json::json!({"apiVersion": "v1", "items": items, "kind": "List", "metadata": {"resourceVersion": ""}});
+        let list = serde_json::json!({
+            "apiVersion": "v1",
+            "items": items,
+            "kind": "List",
+            "metadata": {"resourceVersion": ""},
+        });
         if let Some(first) = queries.first() {
             show(context, format, first.resource, &list, false)?;
         }
@@ -273,25 +351,50 @@ async fn print_objects(context: &Context, options: &GetOptions, queries: &[Resou
         let resource = queries[0].resource;
         let path = watch_path(context, options, &queries[0]);
         let since = WatchStart { version, is_list_version: queries[0].names.is_empty() };
-        return watch(context, &path, since, JSON, async |object| show(context, format, resource, &object, true)).await;
+        return watch(context, &path, since, JSON, async |object| {
+            show(context, format, resource, &object, true)
+        })
+        .await;
     }
     Failure::combine(failures)
 }
 
 fn qualified_name(resource: &Resource, object: &Value) -> String {
-    format!("{}/{}", resource.full_singular(), object["metadata"]["name"].as_str().unwrap_or_default())
+    format!(
+        "{}/{}",
+        resource.full_singular(),
+        object["metadata"]["name"].as_str().unwrap_or_default()
+    )
 }
 
 /// Prints one object. `stream` adds a separator for multi-document output.
-fn show(context: &Context, format: &Format, resource: &Resource, object: &Value, stream: bool) -> Result<(), Failure> {
+fn show(
+    context: &Context,
+    format: &Format,
+    resource: &Resource,
+    object: &Value,
+    stream: bool,
+) -> Result<(), Failure> {
     match format {
-        Format::Yaml if stream => context.terminal.write(format!("---\n{}", yaml::print(&without_managed_fields(object))).as_bytes()),
-        Format::Yaml => context.terminal.write(yaml::print(&without_managed_fields(object)).as_bytes()),
-        Format::Json => context.terminal.write(json::pretty(&without_managed_fields(object)).as_bytes()),
+        Format::Yaml if stream => context
+            .terminal
+            .write(format!("---\n{}", yaml::print(&without_managed_fields(object))).as_bytes()),
+        Format::Yaml => {
+            context.terminal.write(yaml::print(&without_managed_fields(object)).as_bytes())
+        }
+        Format::Json => {
+            context.terminal.write(json::pretty(&without_managed_fields(object)).as_bytes())
+        }
         Format::JsonPath(template) => {
             let text = template.print(object).map_err(Failure::Usage)?;
-            if stream { context.terminal.line(&text) } else { context.terminal.write(text.as_bytes()) }
+            if stream {
+                context.terminal.line(&text)
+            } else {
+                context.terminal.write(text.as_bytes())
+            }
         }
-        Format::Name | Format::Table { .. } => context.terminal.line(&qualified_name(resource, object)),
+        Format::Name | Format::Table { .. } => {
+            context.terminal.line(&qualified_name(resource, object))
+        }
     }
 }

@@ -1,9 +1,11 @@
 //! The `piecework image` commands, which manage the local image store.
 
-use crate::output::align::align;
+use std::{collections::BTreeSet, io::Write, path::PathBuf};
+
 use clap::Subcommand;
 use piecework_images::{Image, ImageStore, Naming};
-use std::{collections::BTreeSet, io::Write, path::PathBuf};
+
+use crate::output::align::align;
 
 /// Manage the local image store.
 #[derive(Debug, Clone, Subcommand)]
@@ -62,12 +64,21 @@ pub async fn run(store: &ImageStore, command: ImageCommand) -> Result<(), Error>
     run_to(store, command, &mut std::io::stdout()).await
 }
 
-async fn run_to(store: &ImageStore, command: ImageCommand, out: &mut dyn Write) -> Result<(), Error> {
+async fn run_to(
+    store: &ImageStore,
+    command: ImageCommand,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
     match command {
         ImageCommand::Import { path, name, base_name } => {
-            let naming = name.map(Naming::Reference).or(base_name.map(Naming::BaseName)).unwrap_or(Naming::FromArchive);
+            let naming = name
+                .map(Naming::Reference)
+                .or(base_name.map(Naming::BaseName))
+                .unwrap_or(Naming::FromArchive);
             let images = store.import_as(&path, naming).await?;
-            for reference in images.iter().flat_map(|image| &image.references).collect::<BTreeSet<_>>() {
+            for reference in
+                images.iter().flat_map(|image| &image.references).collect::<BTreeSet<_>>()
+            {
                 writeln!(out, "{reference} imported")?;
             }
         }
@@ -79,7 +90,9 @@ async fn run_to(store: &ImageStore, command: ImageCommand, out: &mut dyn Write) 
         }
         ImageCommand::Ls { quiet } => {
             let images = store.list().await?;
-            let rows = images.iter().flat_map(|image| image.references.iter().map(move |reference| (reference, image)));
+            let rows = images
+                .iter()
+                .flat_map(|image| image.references.iter().map(move |reference| (reference, image)));
             if quiet {
                 for (reference, _) in rows {
                     writeln!(out, "{reference}")?;
@@ -88,7 +101,11 @@ async fn run_to(store: &ImageStore, command: ImageCommand, out: &mut dyn Write) 
             }
             let mut text = String::from("REFERENCE\tIMAGE ID\tSIZE\n");
             for (reference, image) in rows {
-                text.push_str(&format!("{reference}\t{}\t{}\n", short_id(image), format_size(image.size_bytes)));
+                text.push_str(&format!(
+                    "{reference}\t{}\t{}\n",
+                    short_id(image),
+                    format_size(image.size_bytes)
+                ));
             }
             out.write_all(align(&text).as_bytes())?;
         }
@@ -125,7 +142,13 @@ mod tests {
 
     #[test]
     fn formats_sizes() {
-        for (bytes, expected) in [(0, "0B"), (999, "999B"), (1000, "1.0kB"), (22_500_000, "22.5MB"), (5_000_000_000_000, "5.0TB")] {
+        for (bytes, expected) in [
+            (0, "0B"),
+            (999, "999B"),
+            (1000, "1.0kB"),
+            (22_500_000, "22.5MB"),
+            (5_000_000_000_000, "5.0TB"),
+        ] {
             assert_eq!(format_size(bytes), expected);
         }
     }
@@ -137,7 +160,10 @@ mod tests {
         let mut out = Vec::new();
         run_to(&store, ImageCommand::Ls { quiet: false }, &mut out).await.unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "REFERENCE  IMAGE ID  SIZE\n");
-        let error = run_to(&store, ImageCommand::Rm { references: vec!["perl".into()] }, &mut Vec::new()).await.unwrap_err();
+        let error =
+            run_to(&store, ImageCommand::Rm { references: vec!["perl".into()] }, &mut Vec::new())
+                .await
+                .unwrap_err();
         assert_eq!(error.to_string(), "no image perl in the local store");
     }
 }

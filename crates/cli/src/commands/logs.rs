@@ -1,17 +1,21 @@
 //! The `logs` command: prints container logs for a Pod, a Job or a label selector.
 
-use super::select::namespace;
-use crate::Context;
-use crate::client::{Server, with_query};
-use crate::discovery::{Resource, Resources};
-use crate::error::Failure;
-use crate::limits::{FIRST_POD_TIMEOUT, MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS};
-use crate::options::LogsOptions;
-use crate::watcher::{Change, follow, list};
+use std::{cell::Cell, pin::pin};
+
 use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt, stream};
 use piecework_client::path::escape;
 use serde_json::Value;
-use std::{cell::Cell, pin::pin};
+
+use super::select::namespace;
+use crate::{
+    Context,
+    client::{Server, with_query},
+    discovery::{Resource, Resources},
+    error::Failure,
+    limits::{FIRST_POD_TIMEOUT, MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
+    options::LogsOptions,
+    watcher::{Change, follow, list},
+};
 
 /// The annotation that selects a Pod's default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -39,7 +43,10 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
         }
     }
     if streams.len() > MAX_LOG_STREAMS && options.follow {
-        return Err(Failure::usage(format!("cannot follow {} logs at once (the limit is {MAX_LOG_STREAMS}); select fewer Pods", streams.len())));
+        return Err(Failure::usage(format!(
+            "cannot follow {} logs at once (the limit is {MAX_LOG_STREAMS}); select fewer Pods",
+            streams.len()
+        )));
     }
     let with_prefix = options.prefix || options.all_pods;
     if let [(_, path)] = &streams[..]
@@ -57,13 +64,16 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
             let mut lines = Lines::open(&context.server, &path).await?;
             while let Some(line) = lines.next().await? {
                 let is_partial = line.len() == MAX_LOG_LINE_BYTES;
-                let (line_break, prefix) = match partial_line_owner.replace(is_partial.then_some(index)) {
-                    Some(owner) if owner == index => ("", ""),
-                    Some(_) => ("\n", prefix.as_str()),
-                    None => ("", prefix.as_str()),
-                };
+                let (line_break, prefix) =
+                    match partial_line_owner.replace(is_partial.then_some(index)) {
+                        Some(owner) if owner == index => ("", ""),
+                        Some(_) => ("\n", prefix.as_str()),
+                        None => ("", prefix.as_str()),
+                    };
                 let end = if is_partial { "" } else { "\n" };
-                context.terminal.write(&[line_break.as_bytes(), prefix.as_bytes(), &line, end.as_bytes()].concat())?;
+                context.terminal.write(
+                    &[line_break.as_bytes(), prefix.as_bytes(), &line, end.as_bytes()].concat(),
+                )?;
             }
             Ok(())
         })
@@ -75,7 +85,10 @@ async fn copy(context: &Context, path: &str) -> Result<(), Failure> {
     let mut source = context.server.stream(path).await?;
     let mut buffer = vec![0; MAX_LOG_LINE_BYTES];
     loop {
-        let count = source.read(&mut buffer).await.map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))?;
+        let count = source
+            .read(&mut buffer)
+            .await
+            .map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))?;
         if count == 0 {
             return Ok(());
         }
@@ -104,7 +117,9 @@ impl Lines {
     ///
     /// Returns [`Failure::Connection`] if the stream is interrupted.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        read_line(&mut self.source).await.map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))
+        read_line(&mut self.source)
+            .await
+            .map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))
     }
 }
 
@@ -126,7 +141,9 @@ pub fn log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptio
     let flag = |value: bool| if value { "true" } else { "" };
     let default_tail = (options.selector.is_some() && !options.all_pods).then_some(SELECTOR_TAIL);
     let tail = options.tail.or(default_tail).filter(|tail| *tail >= 0);
-    let since = options.since.map(|since| i64::try_from(since.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX));
+    let since = options
+        .since
+        .map(|since| i64::try_from(since.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX));
     with_query(
         &format!("/api/v1/namespaces/{}/pods/{}/log", escape(namespace), escape(pod)),
         &[
@@ -137,15 +154,27 @@ pub fn log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptio
             ("timestamps", flag(options.timestamps)),
             ("sinceSeconds", &number(since)),
             ("sinceTime", options.since_time.as_deref().unwrap_or_default()),
-            ("limitBytes", &options.limit_bytes.filter(|b| *b > 0).map(|b| b.to_string()).unwrap_or_default()),
+            (
+                "limitBytes",
+                &options.limit_bytes.filter(|b| *b > 0).map(|b| b.to_string()).unwrap_or_default(),
+            ),
         ],
     )
 }
 
-async fn select_pods(context: &Context, resources: &Resources, options: &LogsOptions, namespace: &str) -> Result<Vec<Value>, Failure> {
+async fn select_pods(
+    context: &Context,
+    resources: &Resources,
+    options: &LogsOptions,
+    namespace: &str,
+) -> Result<Vec<Value>, Failure> {
     let pod = resources.find("pods")?;
     if let Some(selector) = &options.selector {
-        let (found, _) = list(&context.server, &with_query(&pod.collection_path(Some(namespace)), &[("labelSelector", selector)])).await?;
+        let (found, _) = list(
+            &context.server,
+            &with_query(&pod.collection_path(Some(namespace)), &[("labelSelector", selector)]),
+        )
+        .await?;
         if found.is_empty() {
             context.terminal.error(&format!("No resources found in {namespace} namespace."));
         }
@@ -158,8 +187,12 @@ async fn select_pods(context: &Context, resources: &Resources, options: &LogsOpt
     if resource.kind == "Pod" {
         return Ok(vec![object]);
     }
-    let selector = format_selector(&object["spec"]["selector"])
-        .ok_or_else(|| Failure::usage(format!("cannot get the logs from {}/{name}: it has no Pods", resource.full_singular())))?;
+    let selector = format_selector(&object["spec"]["selector"]).ok_or_else(|| {
+        Failure::usage(format!(
+            "cannot get the logs from {}/{name}: it has no Pods",
+            resource.full_singular()
+        ))
+    })?;
     let path = with_query(&pod.collection_path(Some(namespace)), &[("labelSelector", &selector)]);
     let mut found = wait_for_pods(context, resource, name, &path).await?;
     if options.all_pods {
@@ -178,7 +211,12 @@ async fn select_pods(context: &Context, resources: &Resources, options: &LogsOpt
 }
 
 /// Returns the matching Pods, waiting for the first one if there are none yet.
-async fn wait_for_pods(context: &Context, resource: &Resource, name: &str, path: &str) -> Result<Vec<Value>, Failure> {
+async fn wait_for_pods(
+    context: &Context,
+    resource: &Resource,
+    name: &str,
+    path: &str,
+) -> Result<Vec<Value>, Failure> {
     let waiting = async {
         let mut changes = pin!(follow(&context.server, path));
         while let Some(change) = changes.next().await {
@@ -192,7 +230,11 @@ async fn wait_for_pods(context: &Context, resource: &Resource, name: &str, path:
     };
     match tokio::time::timeout(FIRST_POD_TIMEOUT, waiting).await {
         Ok(result) => result,
-        Err(_) => Err(Failure::usage(format!("timed out waiting for a Pod of {}/{name} after {}s", resource.full_singular(), FIRST_POD_TIMEOUT.as_secs()))),
+        Err(_) => Err(Failure::usage(format!(
+            "timed out waiting for a Pod of {}/{name} after {}s",
+            resource.full_singular(),
+            FIRST_POD_TIMEOUT.as_secs()
+        ))),
     }
 }
 
@@ -203,16 +245,30 @@ fn log_priority(pod: &Value) -> (u8, std::cmp::Reverse<String>) {
         Some("Succeeded" | "Failed") => 1,
         _ => 2,
     };
-    (phase, std::cmp::Reverse(pod["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_string()))
+    (
+        phase,
+        std::cmp::Reverse(
+            pod["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_string(),
+        ),
+    )
 }
 
 /// Formats a `LabelSelector` as a query value. Returns `None` if it is empty or invalid.
 pub fn format_selector(selector: &Value) -> Option<String> {
-    let mut terms: Vec<String> =
-        selector["matchLabels"].as_object().into_iter().flatten().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
+    let mut terms: Vec<String> = selector["matchLabels"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
+        .collect();
     for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
         let key = expression["key"].as_str()?;
-        let values: Vec<&str> = expression["values"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        let values: Vec<&str> = expression["values"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect();
         terms.push(match expression["operator"].as_str()? {
             "In" => format!("{key} in ({})", values.join(",")),
             "NotIn" => format!("{key} notin ({})", values.join(",")),
@@ -224,14 +280,23 @@ pub fn format_selector(selector: &Value) -> Option<String> {
     (!terms.is_empty()).then(|| terms.join(","))
 }
 
-fn select_containers(context: &Context, options: &LogsOptions, pod: &Value) -> Result<Vec<String>, Failure> {
+fn select_containers(
+    context: &Context,
+    options: &LogsOptions,
+    pod: &Value,
+) -> Result<Vec<String>, Failure> {
     // Treat an empty name as unset.
-    let named = [&options.container, &options.positional_container].into_iter().flatten().find(|name| !name.is_empty());
+    let named = [&options.container, &options.positional_container]
+        .into_iter()
+        .flatten()
+        .find(|name| !name.is_empty());
     if let Some(container) = named {
         return Ok(vec![container.clone()]);
     }
     if options.all_containers {
-        return Ok([container_names(pod, "initContainers"), container_names(pod, "containers")].concat());
+        return Ok(
+            [container_names(pod, "initContainers"), container_names(pod, "containers")].concat()
+        );
     }
     let (chosen, notices) = default_container(pod)?;
     if options.selector.is_none() {
@@ -241,7 +306,12 @@ fn select_containers(context: &Context, options: &LogsOptions, pod: &Value) -> R
 }
 
 fn container_names(pod: &Value, field: &str) -> Vec<String> {
-    pod["spec"][field].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str().map(str::to_string)).collect()
+    pod["spec"][field]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|c| c["name"].as_str().map(str::to_string))
+        .collect()
 }
 
 /// Returns the default container and the notices that kubectl prints about the choice.
@@ -249,16 +319,24 @@ fn default_container(pod: &Value) -> Result<(String, Vec<String>), Failure> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     let regular = container_names(pod, "containers");
     let mut all = regular.clone();
-    all.extend(container_names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")));
+    all.extend(
+        container_names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")),
+    );
     all.extend(container_names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
     let mut notices = Vec::new();
-    if let Some(annotated) = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str().filter(|annotated| !annotated.is_empty()) {
+    if let Some(annotated) = pod["metadata"]["annotations"][DEFAULT_CONTAINER]
+        .as_str()
+        .filter(|annotated| !annotated.is_empty())
+    {
         if all.iter().any(|name| name.split(' ').next() == Some(annotated)) {
             return Ok((annotated.to_string(), notices));
         }
         notices.push(format!("Default container name \"{annotated}\" not found in pod {name}"));
     }
-    let chosen = regular.into_iter().next().ok_or_else(|| Failure::usage(format!("pod/{name} has no containers")))?;
+    let chosen = regular
+        .into_iter()
+        .next()
+        .ok_or_else(|| Failure::usage(format!("pod/{name} has no containers")))?;
     if all.len() > 1 {
         notices.push(format!("Defaulted container \"{chosen}\" out of: {}", all.join(", ")));
     }
@@ -267,25 +345,43 @@ fn default_container(pod: &Value) -> Result<(String, Vec<String>), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use serde_json::json;
     use std::time::Duration;
+
+    use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn builds_log_paths() {
         let base = LogsOptions { target: Some("p".into()), ..LogsOptions::default() };
         for (options, expected) in [
             (base.clone(), "?container=c"),
-            (LogsOptions { follow: true, tail: Some(0), ..base.clone() }, "?container=c&follow=true&tailLines=0"),
-            (LogsOptions { tail: Some(-1), timestamps: true, ..base.clone() }, "?container=c&timestamps=true"),
+            (
+                LogsOptions { follow: true, tail: Some(0), ..base.clone() },
+                "?container=c&follow=true&tailLines=0",
+            ),
+            (
+                LogsOptions { tail: Some(-1), timestamps: true, ..base.clone() },
+                "?container=c&timestamps=true",
+            ),
             (LogsOptions { limit_bytes: Some(0), ..base.clone() }, "?container=c"),
             (
-                LogsOptions { previous: true, since: Some(Duration::from_millis(1500)), ..base.clone() },
+                LogsOptions {
+                    previous: true,
+                    since: Some(Duration::from_millis(1500)),
+                    ..base.clone()
+                },
                 "?container=c&previous=true&sinceSeconds=2",
             ),
-            (LogsOptions { selector: Some("a=b".into()), limit_bytes: Some(9), ..base.clone() }, "?container=c&tailLines=10&limitBytes=9"),
+            (
+                LogsOptions { selector: Some("a=b".into()), limit_bytes: Some(9), ..base.clone() },
+                "?container=c&tailLines=10&limitBytes=9",
+            ),
         ] {
-            assert_eq!(log_path("n", "p", "c", &options), format!("/api/v1/namespaces/n/pods/p/log{expected}"));
+            assert_eq!(
+                log_path("n", "p", "c", &options),
+                format!("/api/v1/namespaces/n/pods/p/log{expected}")
+            );
         }
     }
 
@@ -304,18 +400,31 @@ mod tests {
             ),
             ("b", &two, json!({}), "b", vec![]),
             ("i", &one, json!({"initContainers": [{"name": "i"}]}), "i", vec![]),
-            ("none", &one, json!({}), "a", vec!["Default container name \"none\" not found in pod p"]),
+            (
+                "none",
+                &one,
+                json!({}),
+                "a",
+                vec!["Default container name \"none\" not found in pod p"],
+            ),
             (
                 "none",
                 &two,
                 json!({}),
                 "a",
-                vec!["Default container name \"none\" not found in pod p", "Defaulted container \"a\" out of: a, b"],
+                vec![
+                    "Default container name \"none\" not found in pod p",
+                    "Defaulted container \"a\" out of: a, b",
+                ],
             ),
         ] {
-            let mut pod = json!({"metadata": {"name": "p", "annotations": {DEFAULT_CONTAINER: annotation}}, "spec": others});
+            let mut pod = json!({
+                "metadata": {"name": "p", "annotations": {DEFAULT_CONTAINER: annotation}},
+                "spec": others,
+            });
             pod["spec"]["containers"] = containers.clone();
-            let expected: (String, Vec<String>) = (chosen.into(), notices.into_iter().map(str::to_string).collect());
+            let expected: (String, Vec<String>) =
+                (chosen.into(), notices.into_iter().map(str::to_string).collect());
             assert_eq!(default_container(&pod).ok(), Some(expected), "{pod}");
         }
         assert!(default_container(&json!({})).is_err());
@@ -326,7 +435,13 @@ mod tests {
         for (selector, expected) in [
             (json!({"matchLabels": {"a": "b", "c": "d"}}), Some("a=b,c=d")),
             (
-                json!({"matchExpressions": [{"key": "k", "operator": "In", "values": ["x", "y"]}, {"key": "e", "operator": "Exists"}, {"key": "g", "operator": "DoesNotExist"}]}),
+                json!({
+                    "matchExpressions": [
+                        {"key": "k", "operator": "In", "values": ["x", "y"]},
+                        {"key": "e", "operator": "Exists"},
+                        {"key": "g", "operator": "DoesNotExist"}
+                    ],
+                }),
                 Some("k in (x,y),e,!g"),
             ),
             (json!(null), None),
@@ -349,9 +464,18 @@ mod tests {
 
     #[test]
     fn prefers_running_then_newest_pod() {
-        let pod = |name: &str, phase: &str, time: &str| json!({"metadata": {"name": name, "creationTimestamp": time}, "status": {"phase": phase}});
-        let mut pods =
-            [pod("waiting", "Pending", "3"), pod("failed", "Failed", "1"), pod("newer", "Failed", "2"), pod("runs", "Running", "0")];
+        let pod = |name: &str, phase: &str, time: &str| {
+            json!({
+                "metadata": {"name": name, "creationTimestamp": time},
+                "status": {"phase": phase},
+            })
+        };
+        let mut pods = [
+            pod("waiting", "Pending", "3"),
+            pod("failed", "Failed", "1"),
+            pod("newer", "Failed", "2"),
+            pod("runs", "Running", "0"),
+        ];
         pods.sort_by_key(log_priority);
         let names: Vec<_> = pods.iter().map(|p| p["metadata"]["name"].clone()).collect();
         assert_eq!(names, ["runs", "newer", "failed", "waiting"]);

@@ -2,11 +2,15 @@
 
 use piecework_api::selector::LabelSelector;
 
-use crate::client::with_query;
-use crate::discovery::{Resource, Resources};
-use crate::error::Failure;
-use crate::options::Scope;
-use crate::{Context, manifest, target, watcher};
+use crate::{
+    Context,
+    client::with_query,
+    discovery::{Resource, Resources},
+    error::Failure,
+    manifest,
+    options::Scope,
+    target, watcher,
+};
 
 /// A reference to one selected object.
 #[derive(Debug, Clone)]
@@ -26,7 +30,10 @@ impl SelectedObject {
     /// Returns the collection path with a field selector for this object.
     pub fn watch_path(&self) -> String {
         let field = format!("metadata.name={}", self.name);
-        with_query(&self.resource.collection_path(Some(&self.namespace)), &[("fieldSelector", &field)])
+        with_query(
+            &self.resource.collection_path(Some(&self.namespace)),
+            &[("fieldSelector", &field)],
+        )
     }
 
     /// Returns the type and name, such as `job.batch/pi`.
@@ -56,26 +63,45 @@ pub fn namespace<'a>(context: &'a Context, scope: &'a Scope) -> &'a str {
 ///
 /// Fails if the arguments conflict, a manifest, selector or resource type is invalid, or listing
 /// fails.
-pub async fn select(context: &Context, resources: &Resources, scope: &Scope, selection: Selection<'_>) -> Result<Vec<SelectedObject>, Failure> {
+pub async fn select(
+    context: &Context,
+    resources: &Resources,
+    scope: &Scope,
+    selection: Selection<'_>,
+) -> Result<Vec<SelectedObject>, Failure> {
     let namespace = namespace(context, scope);
     // An empty selector, such as from an unset shell variable, must not select everything.
-    let selection = Selection { selector: selection.selector.filter(|selector| !selector.trim().is_empty()), ..selection };
+    let selection = Selection {
+        selector: selection.selector.filter(|selector| !selector.trim().is_empty()),
+        ..selection
+    };
     if !selection.filenames.is_empty() {
         let mut selected = Vec::new();
-        let label_selector = LabelSelector::parse(selection.selector.unwrap_or_default()).map_err(|error| Failure::usage(format!("invalid label selector: {error}")))?;
+        let label_selector = LabelSelector::parse(selection.selector.unwrap_or_default())
+            .map_err(|error| Failure::usage(format!("invalid label selector: {error}")))?;
         for object in manifest::read_all(selection.filenames)? {
             // Match the labels in the manifest, as kubectl does.
-            if !label_selector.matches(piecework_json::Value::from(object["metadata"]["labels"].clone()).as_object()) {
+            if !label_selector.matches(
+                piecework_json::Value::from(object["metadata"]["labels"].clone()).as_object(),
+            ) {
                 continue;
             }
             let resource = resources.find_for_object(&object)?.clone();
-            let manifest_namespace = object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
+            let manifest_namespace =
+                object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
             check_namespace(scope, manifest_namespace)?;
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_string();
             if name.is_empty() {
-                return Err(Failure::usage(format!("cannot select a {} by generateName; specify the object's name", resource.kind)));
+                return Err(Failure::usage(format!(
+                    "cannot select a {} by generateName; specify the object's name",
+                    resource.kind
+                )));
             }
-            let namespace = if resource.namespaced { manifest_namespace.unwrap_or(namespace).to_string() } else { String::new() };
+            let namespace = if resource.namespaced {
+                manifest_namespace.unwrap_or(namespace).to_string()
+            } else {
+                String::new()
+            };
             selected.push(SelectedObject { resource, namespace, name });
         }
         return Ok(selected);
@@ -83,29 +109,52 @@ pub async fn select(context: &Context, resources: &Resources, scope: &Scope, sel
     let mut selected = Vec::new();
     for target in target::parse(selection.targets)? {
         for resource in resources.find_all(&target.kind)? {
-            let in_namespace = if resource.namespaced { namespace.to_string() } else { String::new() };
+            let in_namespace =
+                if resource.namespaced { namespace.to_string() } else { String::new() };
             if !target.names.is_empty() {
                 if selection.selector.is_some() || selection.all {
-                    return Err(Failure::usage("names cannot be combined with --selector or --all"));
+                    return Err(Failure::usage(
+                        "names cannot be combined with --selector or --all",
+                    ));
                 }
                 if selection.all_namespaces && resource.namespaced {
-                    return Err(Failure::usage("a resource cannot be retrieved by name across all namespaces"));
+                    return Err(Failure::usage(
+                        "a resource cannot be retrieved by name across all namespaces",
+                    ));
                 }
-                let object = |name: &String| SelectedObject { resource: resource.clone(), namespace: in_namespace.clone(), name: name.clone() };
+                let object = |name: &String| SelectedObject {
+                    resource: resource.clone(),
+                    namespace: in_namespace.clone(),
+                    name: name.clone(),
+                };
                 selected.extend(target.names.iter().map(object));
                 continue;
             }
             if selection.selector.is_none() && !selection.all {
                 return Err(Failure::usage(format!(
-                    "resource(s) were provided, but no name was specified: add a name after `{}`, or use --selector or --all",
+                    "resource(s) were provided, but no name was specified: add a name after `{}`, \
+                     or use --selector or --all",
                     target.kind
                 )));
             }
-            let collection = resource.collection_path(if selection.all_namespaces { None } else { Some(namespace) });
-            let path = with_query(&collection, &[("labelSelector", selection.selector.unwrap_or_default())]);
+            let collection = resource.collection_path(if selection.all_namespaces {
+                None
+            } else {
+                Some(namespace)
+            });
+            let path = with_query(
+                &collection,
+                &[("labelSelector", selection.selector.unwrap_or_default())],
+            );
             for object in watcher::list(&context.server, &path).await?.0 {
-                let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_string();
-                selected.push(SelectedObject { resource: resource.clone(), namespace: text("namespace"), name: text("name") });
+                let text = |field: &str| {
+                    object["metadata"][field].as_str().unwrap_or_default().to_string()
+                };
+                selected.push(SelectedObject {
+                    resource: resource.clone(),
+                    namespace: text("namespace"),
+                    name: text("name"),
+                });
             }
         }
     }
@@ -119,9 +168,15 @@ pub async fn select(context: &Context, resources: &Resources, scope: &Scope, sel
 /// Fails if both are set and differ.
 pub fn check_namespace(scope: &Scope, manifest_namespace: Option<&str>) -> Result<(), Failure> {
     match (&scope.namespace, manifest_namespace) {
-        (Some(flag_namespace), Some(manifest_namespace)) if flag_namespace != manifest_namespace => Err(Failure::usage(format!(
-            "the namespace from the provided object {manifest_namespace:?} does not match the namespace {flag_namespace:?}. You must pass '--namespace={manifest_namespace}' to perform this operation."
-        ))),
+        (Some(flag_namespace), Some(manifest_namespace))
+            if flag_namespace != manifest_namespace =>
+        {
+            Err(Failure::usage(format!(
+                "the namespace from the provided object {manifest_namespace:?} does not match the \
+                 namespace {flag_namespace:?}. You must pass '--namespace={manifest_namespace}' \
+                 to perform this operation."
+            )))
+        }
         _ => Ok(()),
     }
 }

@@ -1,18 +1,22 @@
 //! The `wait` command: watches objects until they meet a condition, are created or are deleted.
 
+use std::{pin::pin, time::Duration};
+
+use futures::StreamExt;
+use serde_json::Value;
+
 use super::{
     delete::wait_for_deletion,
     select::{SelectedObject, Selection, select},
 };
-use crate::Context;
-use crate::discovery::Resources;
-use crate::error::Failure;
-use crate::options::{WaitOptions, duration};
-use crate::output::jsonpath::Template;
-use crate::watcher::{Change, follow};
-use futures::StreamExt;
-use serde_json::Value;
-use std::{pin::pin, time::Duration};
+use crate::{
+    Context,
+    discovery::Resources,
+    error::Failure,
+    options::{WaitOptions, duration},
+    output::jsonpath::Template,
+    watcher::{Change, follow},
+};
 
 /// A negative timeout means a week, as in kubectl.
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -43,15 +47,20 @@ impl Goal {
                 Ok(Self::Condition(name.to_string(), value.to_string()))
             }
             Some(("jsonpath", rest)) if !rest.is_empty() => {
-                // The value starts after the path's closing brace, or at the first = outside brackets.
+                // The value starts after the path's closing brace, or at the first = outside
+                // brackets.
                 let end = if rest.starts_with('{') {
-                    rest.rfind('}').map(|index| index + 1).ok_or_else(|| Failure::usage(format!("jsonpath {rest:?} is missing a closing brace")))?
+                    rest.rfind('}').map(|index| index + 1).ok_or_else(|| {
+                        Failure::usage(format!("jsonpath {rest:?} is missing a closing brace"))
+                    })?
                 } else {
                     rest.find('=').unwrap_or(rest.len())
                 };
                 let (path, value) = rest.split_at(end);
                 let value = match value.strip_prefix('=') {
-                    Some("") => return Err(Failure::usage("jsonpath wait condition has an empty value")),
+                    Some("") => {
+                        return Err(Failure::usage("jsonpath wait condition has an empty value"));
+                    }
                     Some(value) => Some(value.trim_matches(['\'', '"']).to_string()),
                     None if value.is_empty() => None,
                     None => return Err(Failure::usage(format!("unrecognized condition {text:?}"))),
@@ -59,7 +68,8 @@ impl Goal {
                 Ok(Self::Path(Template::parse_relaxed(path).map_err(Failure::Usage)?, value))
             }
             _ => Err(Failure::usage(format!(
-                "unrecognized condition {text:?}: use condition=NAME[=VALUE], delete, create or jsonpath={{PATH}}[=VALUE]"
+                "unrecognized condition {text:?}: use condition=NAME[=VALUE], delete, create or \
+                 jsonpath={{PATH}}[=VALUE]"
             ))),
         }
     }
@@ -80,21 +90,34 @@ impl Goal {
                 Ok(conditions
                     .filter(|c| c["type"].as_str().is_some_and(|t| t.eq_ignore_ascii_case(name)))
                     // Ignore conditions from an older generation.
-                    .filter(|c| !matches!((c["observedGeneration"].as_i64(), generation), (Some(observed), Some(current)) if observed < current))
-                    .any(|c| c["status"].as_str().is_some_and(|s| s.eq_ignore_ascii_case(expected))))
+                    .filter(|c| {
+                        !matches!(
+                            (c["observedGeneration"].as_i64(), generation),
+                            (Some(observed), Some(current)) if observed < current
+                        )
+                    })
+                    .any(|c| {
+                        c["status"].as_str().is_some_and(|s| s.eq_ignore_ascii_case(expected))
+                    }))
             }
             Self::Path(template, expected) => {
-                let values =
-                    template.values(object).or_else(|e| if e.contains("out of bounds") { Ok(vec![]) } else { Err(Failure::Usage(e)) })?;
+                let values = template.values(object).or_else(|e| {
+                    if e.contains("out of bounds") { Ok(vec![]) } else { Err(Failure::Usage(e)) }
+                })?;
                 Ok(match (values.first(), expected) {
                     (None | Some(Value::Null), _) => false,
                     (Some(_), None) => true,
                     (Some(Value::String(text)), Some(expected)) => text == expected,
                     (Some(Value::Object(_) | Value::Array(_)), Some(_)) => {
-                        return Err(Failure::usage("jsonpath selects an object or a list, which cannot be compared with a value"));
+                        return Err(Failure::usage(
+                            "jsonpath selects an object or a list, which cannot be compared with \
+                             a value",
+                        ));
                     }
                     (Some(value), Some(expected)) => {
-                        *value == **expected || serde_json::from_str::<Value>(expected).is_ok_and(|expected| expected == *value)
+                        *value == **expected
+                            || serde_json::from_str::<Value>(expected)
+                                .is_ok_and(|expected| expected == *value)
                     }
                 })
             }
@@ -137,15 +160,26 @@ pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure
         let result = if timeout.is_zero() {
             check_once(context, object, &goal).await
         } else {
-            match tokio::time::timeout(timeout.saturating_sub(start.elapsed()), wait_until(context, object, &goal)).await {
+            match tokio::time::timeout(
+                timeout.saturating_sub(start.elapsed()),
+                wait_until(context, object, &goal),
+            )
+            .await
+            {
                 Ok(result) => result,
-                Err(_) => Err(Failure::usage(format!("timed out waiting for the condition on {title}"))),
+                Err(_) => {
+                    Err(Failure::usage(format!("timed out waiting for the condition on {title}")))
+                }
             }
         };
         match result {
-            Ok(WaitOutcome::Met) => context.terminal.report(&format!("{} condition met\n", object.qualified_name()))?,
+            Ok(WaitOutcome::Met) => {
+                context.terminal.report(&format!("{} condition met\n", object.qualified_name()))?
+            }
             Ok(WaitOutcome::Absent) => {}
-            Ok(WaitOutcome::NotMet) => failures.push(Failure::usage(format!("condition not met for {title}"))),
+            Ok(WaitOutcome::NotMet) => {
+                failures.push(Failure::usage(format!("condition not met for {title}")))
+            }
             Err(failure) => failures.push(failure),
         }
     }
@@ -160,7 +194,11 @@ enum WaitOutcome {
     Absent,
 }
 
-async fn check_once(context: &Context, object: &SelectedObject, goal: &Goal) -> Result<WaitOutcome, Failure> {
+async fn check_once(
+    context: &Context,
+    object: &SelectedObject,
+    goal: &Goal,
+) -> Result<WaitOutcome, Failure> {
     match context.server.get(&object.path()).await {
         Ok(found) => Ok(if goal.is_met(&found)? { WaitOutcome::Met } else { WaitOutcome::NotMet }),
         Err(failure) if failure.is_not_found() && *goal == Goal::Delete => Ok(WaitOutcome::Absent),
@@ -169,10 +207,21 @@ async fn check_once(context: &Context, object: &SelectedObject, goal: &Goal) -> 
     }
 }
 
-async fn wait_until(context: &Context, object: &SelectedObject, goal: &Goal) -> Result<WaitOutcome, Failure> {
+async fn wait_until(
+    context: &Context,
+    object: &SelectedObject,
+    goal: &Goal,
+) -> Result<WaitOutcome, Failure> {
     if *goal == Goal::Delete {
         return match context.server.get(&object.path()).await {
-            Ok(found) => wait_for_deletion(context, object, found["metadata"]["uid"].as_str().unwrap_or_default(), None).await.map(|()| WaitOutcome::Met),
+            Ok(found) => wait_for_deletion(
+                context,
+                object,
+                found["metadata"]["uid"].as_str().unwrap_or_default(),
+                None,
+            )
+            .await
+            .map(|()| WaitOutcome::Met),
             Err(failure) if failure.is_not_found() => Ok(WaitOutcome::Absent),
             Err(failure) => Err(failure),
         };
@@ -187,7 +236,9 @@ async fn wait_until(context: &Context, object: &SelectedObject, goal: &Goal) -> 
     let mut changes = pin!(follow(&context.server, &object.watch_path()));
     while let Some(change) = changes.next().await {
         let present = match change? {
-            Change::Listed(items) => items.into_iter().find(|item| item["metadata"]["name"] == *object.name),
+            Change::Listed(items) => {
+                items.into_iter().find(|item| item["metadata"]["name"] == *object.name)
+            }
             Change::Changed(item) => Some(item),
             Change::Deleted(_) => None,
         };
@@ -203,13 +254,23 @@ async fn wait_until(context: &Context, object: &SelectedObject, goal: &Goal) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn parses_and_evaluates_goals() {
-        let job = json!({"metadata": {"generation": 2}, "status": {"succeeded": 1, "conditions": [
-            {"type": "Complete", "status": "True"}, {"type": "Suspended", "status": "False"}, {"type": "Old", "status": "True", "observedGeneration": 1}]}});
+        let job = json!({
+            "metadata": {"generation": 2},
+            "status": {
+                "succeeded": 1,
+                "conditions": [
+                    {"type": "Complete", "status": "True"},
+                    {"type": "Suspended", "status": "False"},
+                    {"type": "Old", "status": "True", "observedGeneration": 1}
+                ],
+            },
+        });
         for (text, expected) in [
             ("condition=complete", Some(true)),
             ("condition=Complete=true", Some(true)),

@@ -15,7 +15,10 @@ pub fn align(text: &str) -> String {
         writeln!(writer, "{line}").expect("writing to a Vec cannot fail");
     }
     let aligned = writer.into_inner().expect("writing to a Vec cannot fail");
-    String::from_utf8_lossy(&aligned).split_terminator('\n').flat_map(|line| [line.trim_end_matches(' '), "\n"]).collect()
+    String::from_utf8_lossy(&aligned)
+        .split_terminator('\n')
+        .flat_map(|line| [line.trim_end_matches(' '), "\n"])
+        .collect()
 }
 
 #[cfg(test)]
@@ -28,7 +31,10 @@ mod tests {
             ("", ""),
             ("plain\n", "plain\n"),
             ("Name:\tpi\nNamespace:\tdefault\n", "Name:       pi\nNamespace:  default\n"),
-            ("a\tb\nlonger line without a tab\nccc\td\n", "a  b\nlonger line without a tab\nccc  d\n"),
+            (
+                "a\tb\nlonger line without a tab\nccc\td\n",
+                "a  b\nlonger line without a tab\nccc  d\n",
+            ),
             ("a\tb\tc\naaa\tbbb\tc\n", "a    b    c\naaa  bbb  c\n"),
             ("Labels:\ta=b\n\tc=d\n", "Labels:  a=b\n         c=d\n"),
             ("x\t\n", "x\n"),

@@ -1,8 +1,9 @@
 //! JSON output in kubectl's format, with sorted keys and `<`, `>` and `&` escaped.
 
-use crate::three_way_merge::sort_keys;
 use serde::Serialize;
 use serde_json::Value;
+
+use crate::three_way_merge::sort_keys;
 
 /// Formats `value` on one line, as in the last-applied annotation.
 pub fn compact(value: &Value) -> String {
@@ -28,7 +29,9 @@ fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => out.push_str(&format!("\\u{:04x}", c as u32)),
+            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
+                out.push_str(&format!("\\u{:04x}", c as u32))
+            }
             c => out.push(c),
         }
     }
@@ -37,16 +40,21 @@ fn escape_html(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn sorts_keys_and_escapes_html() {
         let value = json!({"b": ["a > b && c", {}], "a": "<\u{2028}é\""});
-        assert_eq!(compact(&value), r#"{"a":"\u003c\u2028é\"","b":["a \u003e b \u0026\u0026 c",{}]}"#);
+        assert_eq!(
+            compact(&value),
+            r#"{"a":"\u003c\u2028é\"","b":["a \u003e b \u0026\u0026 c",{}]}"#
+        );
         assert_eq!(
             pretty(&value),
-            "{\n    \"a\": \"\\u003c\\u2028é\\\"\",\n    \"b\": [\n        \"a \\u003e b \\u0026\\u0026 c\",\n        {}\n    ]\n}\n"
+            "{\n    \"a\": \"\\u003c\\u2028é\\\"\",\n    \"b\": [\n        \
+             \"a \\u003e b \\u0026\\u0026 c\",\n        {}\n    ]\n}\n"
         );
         for text in [compact(&value), pretty(&value)] {
             assert_eq!(serde_json::from_str::<Value>(&text).ok(), Some(value.clone()));

@@ -6,8 +6,9 @@ pub mod jsonpath;
 pub mod table;
 pub mod yaml;
 
-use crate::error::Failure;
 use serde_json::Value;
+
+use crate::error::Failure;
 
 /// Returns a copy of an object or list without `metadata.managedFields`, which kubectl also hides.
 pub fn without_managed_fields(object: &Value) -> Value {
@@ -46,14 +47,20 @@ impl Format {
             Some("yaml") => Self::Yaml,
             Some("name") => Self::Name,
             Some(other) => match other.split_once('=') {
-                Some(("jsonpath", template)) => Self::JsonPath(jsonpath::Template::parse(template).map_err(Failure::Usage)?),
+                Some(("jsonpath", template)) => {
+                    Self::JsonPath(jsonpath::Template::parse(template).map_err(Failure::Usage)?)
+                }
                 Some(("jsonpath-file", path)) => {
-                    let template = std::fs::read_to_string(path).map_err(|e| Failure::usage(format!("failed to read {path}: {e}")))?;
-                    Self::JsonPath(jsonpath::Template::parse(template.trim_end()).map_err(Failure::Usage)?)
+                    let template = std::fs::read_to_string(path)
+                        .map_err(|e| Failure::usage(format!("failed to read {path}: {e}")))?;
+                    Self::JsonPath(
+                        jsonpath::Template::parse(template.trim_end()).map_err(Failure::Usage)?,
+                    )
                 }
                 _ => {
                     return Err(Failure::usage(format!(
-                        "unknown output format {other:?}: use json, yaml, name, wide or jsonpath=TEMPLATE"
+                        "unknown output format {other:?}: use json, yaml, name, wide or \
+                         jsonpath=TEMPLATE"
                     )));
                 }
             },

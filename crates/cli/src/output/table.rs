@@ -45,7 +45,8 @@ impl Table {
                 .map(|(index, c)| (index, c["name"].as_str().unwrap_or_default().to_uppercase()))
                 .collect();
             if !style.no_headers && !self.has_header {
-                let mut header: Vec<String> = self.columns.iter().map(|(_, name)| name.clone()).collect();
+                let mut header: Vec<String> =
+                    self.columns.iter().map(|(_, name)| name.clone()).collect();
                 if style.namespaces {
                     header.insert(0, "NAMESPACE".into());
                 }
@@ -58,7 +59,8 @@ impl Table {
         }
         for row in table["rows"].as_array().into_iter().flatten() {
             let metadata = &row["object"]["metadata"];
-            let mut cells: Vec<String> = self.columns.iter().map(|(index, _)| format_cell(&row["cells"][*index])).collect();
+            let mut cells: Vec<String> =
+                self.columns.iter().map(|(index, _)| format_cell(&row["cells"][*index])).collect();
             if let (Some(prefix), Some(name)) = (&style.name_prefix, cells.first_mut()) {
                 *name = format!("{prefix}/{name}");
             }
@@ -92,7 +94,10 @@ impl Table {
             for (index, cell) in line.iter().enumerate() {
                 out.push_str(cell);
                 if index + 1 < line.len() {
-                    out.extend(std::iter::repeat_n(' ', self.widths[index] + PADDING - cell.chars().count()));
+                    out.extend(std::iter::repeat_n(
+                        ' ',
+                        self.widths[index] + PADDING - cell.chars().count(),
+                    ));
                 }
             }
             out.push('\n');
@@ -113,8 +118,12 @@ fn format_cell(value: &Value) -> String {
 
 /// Formats labels as sorted `a=b,c=d` pairs, or `<none>`.
 pub fn format_labels(labels: &Value) -> String {
-    let mut pairs: Vec<String> =
-        labels.as_object().into_iter().flatten().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
+    let mut pairs: Vec<String> = labels
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
+        .collect();
     pairs.sort();
     if pairs.is_empty() { "<none>".into() } else { pairs.join(",") }
 }
@@ -125,10 +134,16 @@ pub fn from_objects(objects: &[Value], now: jiff::Timestamp) -> Value {
         .iter()
         .map(|object| {
             let metadata = &object["metadata"];
-            serde_json::json!({"cells": [metadata["name"], age(&metadata["creationTimestamp"], now)], "object": {"metadata": metadata}})
+            serde_json::json!({
+                "cells": [metadata["name"], age(&metadata["creationTimestamp"], now)],
+                "object": {"metadata": metadata},
+            })
         })
         .collect();
-    serde_json::json!({"columnDefinitions": [{"name": "Name", "priority": 0}, {"name": "Age", "priority": 0}], "rows": rows})
+    serde_json::json!({
+        "columnDefinitions": [{"name": "Name", "priority": 0}, {"name": "Age", "priority": 0}],
+        "rows": rows,
+    })
 }
 
 /// Formats the time since an RFC 3339 timestamp, or `<unknown>` if it is invalid.
@@ -141,15 +156,33 @@ pub fn age(time: &Value, now: jiff::Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
 
+    use super::*;
+
     fn jobs() -> Value {
-        json!({"kind": "Table", "columnDefinitions": [
-            {"name": "Name", "priority": 0}, {"name": "Status", "priority": 0}, {"name": "Completions", "priority": 0}, {"name": "Suspended", "priority": 0}, {"name": "Images", "priority": 1}],
+        json!({
+            "kind": "Table",
+            "columnDefinitions": [
+                {"name": "Name", "priority": 0},
+                {"name": "Status", "priority": 0},
+                {"name": "Completions", "priority": 0},
+                {"name": "Suspended", "priority": 0},
+                {"name": "Images", "priority": 1}
+            ],
             "rows": [
-            {"cells": ["pi", "Complete", "1/1", false, "perl"], "object": {"metadata": {"namespace": "default", "labels": {"b": "2", "a": "1"}}}},
-            {"cells": ["a-longer-name", "Running", "0/1", true, "x,y"], "object": {"metadata": {"namespace": "n"}}}]})
+                {
+                    "cells": ["pi", "Complete", "1/1", false, "perl"],
+                    "object": {
+                        "metadata": {"namespace": "default", "labels": {"b": "2", "a": "1"}},
+                    },
+                },
+                {
+                    "cells": ["a-longer-name", "Running", "0/1", true, "x,y"],
+                    "object": {"metadata": {"namespace": "n"}},
+                }
+            ],
+        })
     }
 
     #[test]
@@ -157,15 +190,26 @@ mod tests {
         for (style, expected) in [
             (
                 Style::default(),
-                "NAME            STATUS     COMPLETIONS   SUSPENDED\npi              Complete   1/1           False\na-longer-name   Running    0/1           True\n",
+                "NAME            STATUS     COMPLETIONS   SUSPENDED\n\
+                 pi              Complete   1/1           False\n\
+                 a-longer-name   Running    0/1           True\n",
             ),
             (
                 Style { wide: true, no_headers: true, ..Style::default() },
-                "pi              Complete   1/1   False   perl\na-longer-name   Running    0/1   True    x,y\n",
+                "pi              Complete   1/1   False   perl\n\
+                 a-longer-name   Running    0/1   True    x,y\n",
             ),
             (
-                Style { namespaces: true, labels: true, name_prefix: Some("job.batch".into()), ..Style::default() },
-                "NAMESPACE   NAME                      STATUS     COMPLETIONS   SUSPENDED   LABELS\ndefault     job.batch/pi              Complete   1/1           False       a=1,b=2\nn           job.batch/a-longer-name   Running    0/1           True        <none>\n",
+                Style {
+                    namespaces: true,
+                    labels: true,
+                    name_prefix: Some("job.batch".into()),
+                    ..Style::default()
+                },
+                "NAMESPACE   NAME                      STATUS     COMPLETIONS   SUSPENDED   \
+                 LABELS\ndefault     job.batch/pi              Complete   1/1           \
+                 False       a=1,b=2\nn           job.batch/a-longer-name   Running    \
+                 0/1           True        <none>\n",
             ),
         ] {
             let mut table = Table::default();
@@ -179,7 +223,13 @@ mod tests {
         let mut table = Table::default();
         table.add(&jobs(), &Style::default());
         table.print();
-        table.add(&json!({"columnDefinitions": null, "rows": [{"cells": ["pi", "Failed", "1/1", false, "p"]}]}), &Style::default());
+        table.add(
+            &json!({
+                "columnDefinitions": null,
+                "rows": [{"cells": ["pi", "Failed", "1/1", false, "p"]}],
+            }),
+            &Style::default(),
+        );
         assert_eq!(table.print(), "pi              Failed     1/1           False\n");
         assert!(table.is_empty());
     }
@@ -187,7 +237,11 @@ mod tests {
     #[test]
     fn formats_ages() {
         let now: jiff::Timestamp = "2024-01-02T00:00:00Z".parse().expect("valid timestamp");
-        for (time, expected) in [(json!("2024-01-01T23:58:55Z"), "65s"), (json!(null), "<unknown>"), (json!("x"), "<unknown>")] {
+        for (time, expected) in [
+            (json!("2024-01-01T23:58:55Z"), "65s"),
+            (json!(null), "<unknown>"),
+            (json!("x"), "<unknown>"),
+        ] {
             assert_eq!(age(&time, now), expected);
         }
     }

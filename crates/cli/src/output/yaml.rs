@@ -20,7 +20,12 @@ fn indent(depth: usize, out: &mut String) {
 }
 
 /// Writes a mapping. If `inline` is set, the first key continues the current line after `- `.
-fn write_object(map: &serde_json::Map<String, Value>, depth: usize, mut inline: bool, out: &mut String) {
+fn write_object(
+    map: &serde_json::Map<String, Value>,
+    depth: usize,
+    mut inline: bool,
+    out: &mut String,
+) {
     let mut keys: Vec<_> = map.iter().collect();
     keys.sort_by(|a, b| a.0.cmp(b.0));
     for (key, value) in keys {
@@ -85,9 +90,12 @@ fn is_block(text: &str) -> bool {
     text.contains('\n')
         && !body.is_empty()
         && !body.starts_with([' ', '\n', '\t'])
-        && text
-            .chars()
-            .all(|c| c == '\n' || c == '\t' || (!c.is_control() && !matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}')))
+        && text.chars().all(|c| {
+            c == '\n'
+                || c == '\t'
+                || (!c.is_control()
+                    && !matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}'))
+        })
         && body.lines().all(|line| !line.trim().is_empty() || line.is_empty())
 }
 
@@ -124,7 +132,8 @@ fn is_plain(text: &str) -> bool {
         || first == '/'
         || (first == '.' && text.len() > 1 && text.contains('/'))
         || (first == '-' && second.is_some_and(|c| c.is_ascii_alphabetic()));
-    let inner_ok = |c: char| c.is_ascii_alphanumeric() || "_-./@+=,()$ <>;~^'\"\\:#*&!|{}[]%?".contains(c);
+    let inner_ok =
+        |c: char| c.is_ascii_alphanumeric() || "_-./@+=,()$ <>;~^'\"\\:#*&!|{}[]%?".contains(c);
     first_ok
         && text.chars().all(inner_ok)
         && !text.ends_with([' ', ':'])
@@ -144,10 +153,12 @@ fn quote(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
             '\r' => out.push_str("\\r"),
-            c if c.is_control() || matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}') => match c as u32 {
-                code @ 0..=0xff => out.push_str(&format!("\\x{code:02x}")),
-                code => out.push_str(&format!("\\u{code:04x}")),
-            },
+            c if c.is_control() || matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}') => {
+                match c as u32 {
+                    code @ 0..=0xff => out.push_str(&format!("\\x{code:02x}")),
+                    code => out.push_str(&format!("\\u{code:04x}")),
+                }
+            }
             c => out.push(c),
         }
     }
@@ -157,21 +168,35 @@ fn quote(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn formats_values() {
         for (value, expected) in [
             (json!({"b": 1, "a": "x"}), "a: x\nb: 1\n"),
-            (json!({"m": {"k": [1, {"x": "a", "z": []}]}, "e": {}}), "e: {}\nm:\n  k:\n  - 1\n  - x: a\n    z: []\n"),
+            (
+                json!({"m": {"k": [1, {"x": "a", "z": []}]}, "e": {}}),
+                "e: {}\nm:\n  k:\n  - 1\n  - x: a\n    z: []\n",
+            ),
             (json!({"l": [[1, 2], []]}), "l:\n- - 1\n  - 2\n- []\n"),
-            (json!({"t": "one\ntwo\n", "u": "one\n\ntwo", "v": "a\n\n"}), "t: |\n  one\n  two\nu: |-\n  one\n\n  two\nv: |+\n  a\n\n"),
+            (
+                json!({"t": "one\ntwo\n", "u": "one\n\ntwo", "v": "a\n\n"}),
+                "t: |\n  one\n  two\nu: |-\n  one\n\n  two\nv: |+\n  a\n\n",
+            ),
             (json!({"z": null, "t": true, "f": 1.5}), "f: 1.5\nt: true\nz: null\n"),
             (
-                json!({"s": ["5", "true", "", "-x", "-5", "- x", "a: b", "a #b", "2024-01-01T00:00:00Z", "No", "y", "job-name", "print bpi(2000)", "perl:5"]}),
-                "s:\n- \"5\"\n- \"true\"\n- \"\"\n- -x\n- \"-5\"\n- \"- x\"\n- \"a: b\"\n- \"a #b\"\n- \"2024-01-01T00:00:00Z\"\n- \"No\"\n- \"y\"\n- job-name\n- print bpi(2000)\n- perl:5\n",
+                json!({
+                    "s": [
+                        "5", "true", "", "-x", "-5", "- x", "a: b", "a #b", "2024-01-01T00:00:00Z",
+                        "No", "y", "job-name", "print bpi(2000)", "perl:5"
+                    ],
+                }),
+                "s:\n- \"5\"\n- \"true\"\n- \"\"\n- -x\n- \"-5\"\n- \"- x\"\n- \"a: b\"\n\
+                 - \"a #b\"\n- \"2024-01-01T00:00:00Z\"\n- \"No\"\n- \"y\"\n- job-name\n\
+                 - print bpi(2000)\n- perl:5\n",
             ),
             (json!([]), "[]\n"),
             (json!("x"), "x\n"),
@@ -184,7 +209,8 @@ mod tests {
         let text = prop_oneof![
             "[ -~\n\t]{0,12}",
             "\\PC{0,6}",
-            "(true|no|0x1f|1e3|~|null|1_000|1:30|\\.inf|=|<<|---|\\.\\.\\.|- a|\\? b|\\[|&a|\\*a|!x|%|@|`)"
+            "(true|no|0x1f|1e3|~|null|1_000|1:30|\\.inf|=|<<|---|\\.\\.\\.|- a|\\? \
+             b|\\[|&a|\\*a|!x|%|@|`)"
         ];
         let leaf = prop_oneof![
             Just(Value::Null),
@@ -195,7 +221,8 @@ mod tests {
         leaf.prop_recursive(4, 24, 4, move |inner| {
             prop_oneof![
                 prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-                prop::collection::btree_map(text.clone(), inner, 0..4).prop_map(|m| Value::Object(m.into_iter().collect())),
+                prop::collection::btree_map(text.clone(), inner, 0..4)
+                    .prop_map(|m| Value::Object(m.into_iter().collect())),
             ]
         })
     }
@@ -204,7 +231,9 @@ mod tests {
         #[test]
         fn output_round_trips(value in value()) {
             let text = print(&json!({"x": value}));
-            let read: Value = serde_saphyr::from_str(&text).map_err(|e| TestCaseError::fail(format!("{text}\n{e}")))?;
+            let read: Value = serde_saphyr::from_str(&text).map_err(
+                |e| TestCaseError::fail(format!("{text}\n{e}"))
+            )?;
             prop_assert_eq!(read, json!({"x": value}), "{}", text);
         }
     }

@@ -7,20 +7,19 @@ mod objects;
 mod run;
 mod wait;
 
-use crate::client::Server;
-use crate::limits::MAX_LOG_LINE_BYTES;
-use crate::terminal::Terminal;
-use crate::{Context, Verb};
+use std::{
+    io::Write,
+    sync::{Arc, Mutex},
+};
+
 use axum::{Router, extract::Path, routing::get};
 use clap::Parser;
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
 use piecework_client::clock::SystemClock;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Store};
 use serde_json::{Value, json};
-use std::{
-    io::Write,
-    sync::{Arc, Mutex},
-};
+
+use crate::{Context, Verb, client::Server, limits::MAX_LOG_LINE_BYTES, terminal::Terminal};
 
 /// A writer that captures output.
 #[derive(Clone, Default)]
@@ -84,7 +83,10 @@ pub struct CommandOutput {
 }
 
 /// Serves a fake log that echoes the Pod name and query, or one long line.
-async fn log(Path((_, pod)): Path<(String, String)>, axum::extract::RawQuery(query): axum::extract::RawQuery) -> String {
+async fn log(
+    Path((_, pod)): Path<(String, String)>,
+    axum::extract::RawQuery(query): axum::extract::RawQuery,
+) -> String {
     if pod == LONG_LINE_POD {
         return long_line();
     }
@@ -94,7 +96,9 @@ async fn log(Path((_, pod)): Path<(String, String)>, axum::extract::RawQuery(que
 impl TestServer {
     pub async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+        let store =
+            EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
+                .unwrap();
         let pki = Pki::open(directory.path()).unwrap();
         let options = Options {
             store: store as Arc<dyn Store>,
@@ -105,20 +109,25 @@ impl TestServer {
         let api = ApiServer::new(options).await.unwrap();
         let admin = api.in_process(Identity::new("admin", &["system:masters"]));
         // There is no node, so serve fake logs.
-        let router: Router = Router::new().route("/api/v1/namespaces/{namespace}/pods/{pod}/log", get(log)).fallback_service(admin);
+        let router: Router = Router::new()
+            .route("/api/v1/namespaces/{namespace}/pods/{pod}/log", get(log))
+            .fallback_service(admin);
         let watches = tokio::sync::watch::Sender::new(0);
         let opened = watches.clone();
-        let router = router.layer(axum::middleware::from_fn(move |request: axum::extract::Request, next: axum::middleware::Next| {
-            let opened = opened.clone();
-            async move {
-                let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
-                let response = next.run(request).await;
-                if is_watch {
-                    opened.send_modify(|count| *count += 1);
+        let router = router.layer(axum::middleware::from_fn(
+            move |request: axum::extract::Request, next: axum::middleware::Next| {
+                let opened = opened.clone();
+                async move {
+                    let is_watch =
+                        request.uri().query().is_some_and(|query| query.contains("watch=true"));
+                    let response = next.run(request).await;
+                    if is_watch {
+                        opened.send_modify(|count| *count += 1);
+                    }
+                    response
                 }
-                response
-            }
-        }));
+            },
+        ));
         let (out, err) = (Buffer::default(), Buffer::default());
         let terminal = Terminal::new(out.clone(), err.clone());
         let client = kube::Client::new(router, "default");
@@ -129,7 +138,8 @@ impl TestServer {
 
     /// Runs a command line split at spaces.
     pub async fn run(&self, line: &str) -> CommandOutput {
-        let command = Command::try_parse_from(std::iter::once("piecework").chain(line.split(' '))).unwrap();
+        let command =
+            Command::try_parse_from(std::iter::once("piecework").chain(line.split(' '))).unwrap();
         let code = crate::run_with_context(&self.context, command.verb).await;
         CommandOutput { code, out: self.out.take(), err: self.err.take() }
     }
@@ -166,22 +176,55 @@ impl TestServer {
     /// Creates a Pod from the Job's template, as the Job controller would.
     pub async fn create_pod(&self, job: &Value, name: &str) -> Value {
         let template = &job["spec"]["template"];
-        let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": job["metadata"]["name"], "uid": job["metadata"]["uid"], "controller": true, "blockOwnerDeletion": true});
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": template["metadata"]["labels"], "ownerReferences": [owner]}, "spec": template["spec"]});
+        let owner = json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "name": job["metadata"]["name"],
+            "uid": job["metadata"]["uid"],
+            "controller": true,
+            "blockOwnerDeletion": true,
+        });
+        let pod = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {
+                "name": name,
+                "labels": template["metadata"]["labels"],
+                "ownerReferences": [owner],
+            },
+            "spec": template["spec"],
+        });
         self.server.post("/api/v1/namespaces/default/pods", &pod).await.unwrap()
     }
 
     /// Sets the Pod's phase and container state, as the node agent would.
     pub async fn set_pod(&self, name: &str, phase: &str, state: Value) {
-        let status = json!({"status": {"phase": phase, "containerStatuses": [
-            {"name": "pi", "image": "perl", "imageID": "sha256:0", "ready": false, "restartCount": 0, "state": state}]}});
-        self.server.merge_patch(&format!("/api/v1/namespaces/default/pods/{name}/status"), &status).await.unwrap();
+        let status = json!({
+            "status": {
+                "phase": phase,
+                "containerStatuses": [{
+                    "name": "pi",
+                    "image": "perl",
+                    "imageID": "sha256:0",
+                    "ready": false,
+                    "restartCount": 0,
+                    "state": state,
+                }],
+            },
+        });
+        self.server
+            .merge_patch(&format!("/api/v1/namespaces/default/pods/{name}/status"), &status)
+            .await
+            .unwrap();
     }
 
     /// Sets the Job's status, as the Job controller would.
     pub async fn set_job(&self, name: &str, status: Value) {
         self.server
-            .merge_patch(&format!("/apis/batch/v1/namespaces/default/jobs/{name}/status"), &json!({"status": status}))
+            .merge_patch(
+                &format!("/apis/batch/v1/namespaces/default/jobs/{name}/status"),
+                &json!({"status": status}),
+            )
             .await
             .unwrap();
     }
@@ -189,15 +232,52 @@ impl TestServer {
     /// Status of a Job that completed with one Pod.
     pub fn completed() -> Value {
         let timestamp = "2026-01-01T00:00:00Z";
-        json!({"startTime": timestamp, "completionTime": timestamp, "succeeded": 1, "ready": 0, "terminating": 0, "uncountedTerminatedPods": {}, "conditions": [
-            {"type": "SuccessCriteriaMet", "status": "True", "reason": "CompletionsReached", "lastProbeTime": timestamp, "lastTransitionTime": timestamp},
-            {"type": "Complete", "status": "True", "reason": "CompletionsReached", "lastProbeTime": timestamp, "lastTransitionTime": timestamp}]})
+        json!({
+            "startTime": timestamp,
+            "completionTime": timestamp,
+            "succeeded": 1,
+            "ready": 0,
+            "terminating": 0,
+            "uncountedTerminatedPods": {},
+            "conditions": [
+                {
+                    "type": "SuccessCriteriaMet",
+                    "status": "True",
+                    "reason": "CompletionsReached",
+                    "lastProbeTime": timestamp,
+                    "lastTransitionTime": timestamp,
+                },
+                {
+                    "type": "Complete",
+                    "status": "True",
+                    "reason": "CompletionsReached",
+                    "lastProbeTime": timestamp,
+                    "lastTransitionTime": timestamp,
+                }
+            ],
+        })
     }
 
     /// Status of a Job that failed.
     pub fn failed() -> Value {
         let timestamp = "2026-01-01T00:00:00Z";
-        let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "BackoffLimitExceeded", "message": "Job has reached the specified backoff limit", "lastProbeTime": timestamp, "lastTransitionTime": timestamp});
-        json!({"startTime": timestamp, "failed": 1, "ready": 0, "terminating": 0, "uncountedTerminatedPods": {}, "conditions": [condition("FailureTarget"), condition("Failed")]})
+        let condition = |kind: &str| {
+            json!({
+                "type": kind,
+                "status": "True",
+                "reason": "BackoffLimitExceeded",
+                "message": "Job has reached the specified backoff limit",
+                "lastProbeTime": timestamp,
+                "lastTransitionTime": timestamp,
+            })
+        };
+        json!({
+            "startTime": timestamp,
+            "failed": 1,
+            "ready": 0,
+            "terminating": 0,
+            "uncountedTerminatedPods": {},
+            "conditions": [condition("FailureTarget"), condition("Failed")],
+        })
     }
 }

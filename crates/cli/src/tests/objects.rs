@@ -1,9 +1,11 @@
 //! Tests for `apply`, `get`, `describe` and `delete`.
 
+use std::io;
+
+use serde_json::{Value, json};
+
 use super::TestServer;
 use crate::terminal::Terminal;
-use serde_json::{Value, json};
-use std::io;
 
 #[tokio::test]
 async fn apply_creates_updates_and_skips_unchanged() {
@@ -13,29 +15,52 @@ async fn apply_creates_updates_and_skips_unchanged() {
     assert_eq!(harness.run_ok(&format!("apply -f {pi}")).await, "job.batch/pi unchanged\n");
     let changed = harness.manifest(
         "changed.yaml",
-        &include_str!("../../../../examples/pi.yaml").replace("backoffLimit: 4", "backoffLimit: 5\n  parallelism: 0"),
+        &include_str!("../../../../examples/pi.yaml")
+            .replace("backoffLimit: 4", "backoffLimit: 5\n  parallelism: 0"),
     );
-    assert_eq!(harness.run_ok(&format!("apply -f {changed} --dry-run=server")).await, "job.batch/pi configured (server dry run)\n");
+    assert_eq!(
+        harness.run_ok(&format!("apply -f {changed} --dry-run=server")).await,
+        "job.batch/pi configured (server dry run)\n"
+    );
     assert_eq!(harness.run_ok("get job pi -o jsonpath={.spec.backoffLimit}").await, "4");
     assert_eq!(harness.run_ok(&format!("apply -f {changed}")).await, "job.batch/pi configured\n");
-    assert_eq!(harness.run_ok("get job pi -o jsonpath={.spec.backoffLimit}/{.spec.parallelism}").await, "5/0");
+    assert_eq!(
+        harness.run_ok("get job pi -o jsonpath={.spec.backoffLimit}/{.spec.parallelism}").await,
+        "5/0"
+    );
     // A field removed from the manifest reverts to its default.
     assert_eq!(harness.run_ok(&format!("apply -f {pi}")).await, "job.batch/pi configured\n");
-    assert_eq!(harness.run_ok("get job pi -o jsonpath={.spec.backoffLimit}/{.spec.parallelism}").await, "4/1");
+    assert_eq!(
+        harness.run_ok("get job pi -o jsonpath={.spec.backoffLimit}/{.spec.parallelism}").await,
+        "4/1"
+    );
     let annotation = harness.run_ok("get job pi -o jsonpath={.metadata.annotations}").await;
-    assert!(annotation.contains("last-applied-configuration") && annotation.contains("print bpi(2000)"), "{annotation}");
+    assert!(
+        annotation.contains("last-applied-configuration") && annotation.contains("print bpi(2000)"),
+        "{annotation}"
+    );
 }
 
 #[tokio::test]
 async fn apply_preserves_fields_of_other_clients() {
     let harness = TestServer::new().await;
-    let map = |data: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: c\ndata:\n{data}");
+    let map = |data: &str| {
+        format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: c\ndata:\n{data}")
+    };
     let path = harness.manifest("c.yaml", &map("  a: '1'\n  b: '2'\n"));
     harness.run_ok(&format!("apply -f {path}")).await;
-    harness.server.merge_patch("/api/v1/namespaces/default/configmaps/c", &json!({"data": {"theirs": "x", "a": "9"}})).await.unwrap();
+    harness
+        .server
+        .merge_patch(
+            "/api/v1/namespaces/default/configmaps/c",
+            &json!({"data": {"theirs": "x", "a": "9"}}),
+        )
+        .await
+        .unwrap();
     harness.manifest("c.yaml", &map("  a: '1'\n"));
     assert_eq!(harness.run_ok(&format!("apply -f {path}")).await, "configmap/c configured\n");
-    let data: Value = serde_json::from_str(&harness.run_ok("get configmap c -o jsonpath={.data}").await).unwrap();
+    let data: Value =
+        serde_json::from_str(&harness.run_ok("get configmap c -o jsonpath={.data}").await).unwrap();
     assert_eq!(data, json!({"a": "1", "theirs": "x"}));
 }
 
@@ -43,27 +68,43 @@ async fn apply_preserves_fields_of_other_clients() {
 async fn apply_rejects_bad_annotations_and_stale_versions() {
     let harness = TestServer::new().await;
     let apply = async |metadata: &str| {
-        let path = harness.manifest("c.yaml", &format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c, {metadata}}}\n"));
+        let path = harness.manifest(
+            "c.yaml",
+            &format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c, {metadata}}}\n"),
+        );
         harness.run(&format!("apply -f {path}")).await.err
     };
     assert!(apply("annotations: [a]").await.contains("metadata.annotations must be a map"));
     assert_eq!(apply("annotations: null").await, "");
     let version = harness.run_ok("get configmap c -o jsonpath={.metadata.resourceVersion}").await;
-    let change = async |patch: Value| harness.server.merge_patch("/api/v1/namespaces/default/configmaps/c", &patch).await.unwrap();
+    let change = async |patch: Value| {
+        harness.server.merge_patch("/api/v1/namespaces/default/configmaps/c", &patch).await.unwrap()
+    };
     change(json!({"metadata": {"labels": {"a": "theirs"}}})).await;
-    assert!(apply(&format!("resourceVersion: '{version}', labels: {{a: old}}")).await.contains("(Conflict)"));
-    change(json!({"metadata": {"annotations": {crate::three_way_merge::LAST_APPLIED: "[]"}}})).await;
+    assert!(
+        apply(&format!("resourceVersion: '{version}', labels: {{a: old}}"))
+            .await
+            .contains("(Conflict)")
+    );
+    change(json!({"metadata": {"annotations": {crate::three_way_merge::LAST_APPLIED: "[]"}}}))
+        .await;
     assert!(apply("labels: {}").await.contains("is not a JSON object"));
 }
 
 #[tokio::test]
 async fn describe_hides_values_of_applied_secret() {
     let harness = TestServer::new().await;
-    let path =
-        harness.manifest("s.yaml", "apiVersion: v1\nkind: Secret\nmetadata: {name: s, annotations: {a: visible}}\ndata: {key: c2VjcmV0}\n");
+    let path = harness.manifest(
+        "s.yaml",
+        "apiVersion: v1\nkind: Secret\nmetadata: {name: s, \
+             annotations: {a: visible}}\ndata: {key: c2VjcmV0}\n",
+    );
     harness.run_ok(&format!("apply -f {path}")).await;
     let text = harness.run_ok("describe secret s").await;
-    assert!(text.contains("a: visible") && text.contains("6 bytes") && !text.contains("c2VjcmV0"), "{text}");
+    assert!(
+        text.contains("a: visible") && text.contains("6 bytes") && !text.contains("c2VjcmV0"),
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -71,13 +112,25 @@ async fn apply_reports_errors_and_continues() {
     let harness = TestServer::new().await;
     let path = harness.manifest(
         "mixed.yaml",
-        "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\napiVersion: v1\nkind: Nonsense\nmetadata: {name: x}\n---\napiVersion: batch/v1\nkind: Job\nmetadata: {name: j}\nspec: {parallelism: -1, template: {spec: {restartPolicy: Always, containers: [{name: c, image: i}]}}}\n---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: b}\n",
+        "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\napiVersion: v1\n\
+         kind: Nonsense\nmetadata: {name: x}\n---\napiVersion: batch/v1\nkind: Job\n\
+         metadata: {name: j}\nspec: {parallelism: -1, template: {spec: {restartPolicy: Always, \
+         containers: [{name: c, image: i}]}}}\n---\napiVersion: v1\nkind: ConfigMap\n\
+         metadata: {name: b}\n",
     );
     let output = harness.run(&format!("apply -f {path}")).await;
-    assert_eq!((output.code, output.out.as_str()), (1, "configmap/a created\nconfigmap/b created\n"));
-    assert!(output.err.contains("error: no matches for kind \"Nonsense\" in version \"v1\""), "{}", output.err);
+    assert_eq!(
+        (output.code, output.out.as_str()),
+        (1, "configmap/a created\nconfigmap/b created\n")
+    );
     assert!(
-        output.err.contains("Error from server (Invalid): Job.batch \"j\" is invalid") && output.err.contains("spec.parallelism"),
+        output.err.contains("error: no matches for kind \"Nonsense\" in version \"v1\""),
+        "{}",
+        output.err
+    );
+    assert!(
+        output.err.contains("Error from server (Invalid): Job.batch \"j\" is invalid")
+            && output.err.contains("spec.parallelism"),
         "{}",
         output.err
     );
@@ -87,10 +140,14 @@ async fn apply_reports_errors_and_continues() {
 async fn get_supports_all_output_formats() {
     let harness = TestServer::new().await;
     let output = harness.run("get jobs").await;
-    assert_eq!((output.code, output.out.as_str(), output.err.as_str()), (0, "", "No resources found in default namespace.\n"));
+    assert_eq!(
+        (output.code, output.out.as_str(), output.err.as_str()),
+        (0, "", "No resources found in default namespace.\n")
+    );
     harness.run_ok(&format!("apply -f {}", harness.pi())).await;
     let table = harness.run_ok("get jobs").await;
-    let lines: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
+    let lines: Vec<Vec<&str>> =
+        table.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(lines[0], ["NAME", "STATUS", "COMPLETIONS", "DURATION", "AGE"]);
     assert_eq!(lines[1][..3], ["pi", "Running", "0/1"]);
     assert!(harness.run_ok("get job/pi -o wide").await.contains("SELECTOR"));
@@ -100,7 +157,11 @@ async fn get_supports_all_output_formats() {
     assert_eq!(harness.run_ok("get jobs,pods -o jsonpath={.items[*].metadata.name}").await, "pi");
     assert!(harness.run_ok("get jobs,serviceaccounts").await.contains("\njob.batch/pi"));
     let yaml = harness.run_ok("get job pi -o yaml").await;
-    assert!(yaml.starts_with("apiVersion: batch/v1\nkind: Job\nmetadata:\n") && yaml.contains("\n        - print bpi(2000)\n"), "{yaml}");
+    assert!(
+        yaml.starts_with("apiVersion: batch/v1\nkind: Job\nmetadata:\n")
+            && yaml.contains("\n        - print bpi(2000)\n"),
+        "{yaml}"
+    );
     let parsed: Value = serde_saphyr::from_str(&yaml).unwrap();
     let json: Value = serde_json::from_str(&harness.run_ok("get job pi -o json").await).unwrap();
     assert_eq!(parsed, json);
@@ -114,10 +175,20 @@ async fn get_supports_all_output_formats() {
     for (line, expected) in [
         ("get job none", "Error from server (NotFound): jobs.batch \"none\" not found\n"),
         ("get nonsense", "error: the server doesn't have a resource type \"nonsense\"\n"),
-        ("get job pi --field-selector status.successful=1", "error: selectors and names cannot be combined\n"),
+        (
+            "get job pi --field-selector status.successful=1",
+            "error: selectors and names cannot be combined\n",
+        ),
         ("get job pi -A", "error: a resource cannot be retrieved by name across all namespaces\n"),
-        ("get jobs -o jsonpath={.a", "error: jsonpath \"{.a\": an action is not closed at character 4\n"),
-        ("get jobs -o fancy", "error: unknown output format \"fancy\": use json, yaml, name, wide or jsonpath=TEMPLATE\n"),
+        (
+            "get jobs -o jsonpath={.a",
+            "error: jsonpath \"{.a\": an action is not closed at character 4\n",
+        ),
+        (
+            "get jobs -o fancy",
+            "error: unknown output format \"fancy\": use json, yaml, name, wide or \
+             jsonpath=TEMPLATE\n",
+        ),
     ] {
         let output = harness.run(line).await;
         assert_eq!((output.code, output.err.as_str()), (1, expected), "{line}");
@@ -131,10 +202,25 @@ async fn describe_shows_the_job_and_its_events_only() {
     harness.run_ok(&format!("apply -f {}", harness.pi())).await;
     let job = harness.server.get("/apis/batch/v1/namespaces/default/jobs/pi").await.unwrap();
     for (name, uid) in [("e1", job["metadata"]["uid"].clone()), ("e2", json!("another-uid"))] {
-        let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": "default"}, "type": "Normal", "reason": "SuccessfulCreate",
-            "message": format!("Created pod: {name}"), "source": {"component": "job-controller"}, "count": 1,
-            "firstTimestamp": "2026-01-01T00:00:00Z", "lastTimestamp": "2026-01-01T00:00:00Z",
-            "involvedObject": {"kind": "Job", "apiVersion": "batch/v1", "name": "pi", "namespace": "default", "uid": uid}});
+        let event = json!({
+            "apiVersion": "v1",
+            "kind": "Event",
+            "metadata": {"name": name, "namespace": "default"},
+            "type": "Normal",
+            "reason": "SuccessfulCreate",
+            "message": format!("Created pod: {name}"),
+            "source": {"component": "job-controller"},
+            "count": 1,
+            "firstTimestamp": "2026-01-01T00:00:00Z",
+            "lastTimestamp": "2026-01-01T00:00:00Z",
+            "involvedObject": {
+                "kind": "Job",
+                "apiVersion": "batch/v1",
+                "name": "pi",
+                "namespace": "default",
+                "uid": uid,
+            },
+        });
         harness.server.post("/api/v1/namespaces/default/events", &event).await.unwrap();
     }
     let text = harness.run_ok("describe jobs/pi").await;
@@ -152,7 +238,10 @@ async fn describe_shows_the_job_and_its_events_only() {
     // Without an exact match, the name is used as a prefix.
     assert!(harness.run_ok("describe job p").await.contains("Name:             pi\n"));
     let output = harness.run("describe job q").await;
-    assert_eq!((output.code, output.err.as_str()), (1, "Error from server (NotFound): jobs.batch \"q\" not found\n"));
+    assert_eq!(
+        (output.code, output.err.as_str()),
+        (1, "Error from server (NotFound): jobs.batch \"q\" not found\n")
+    );
     assert!(harness.run_ok("describe namespace default").await.contains("Kind:         Namespace"));
 }
 
@@ -169,12 +258,16 @@ async fn delete_by_name_file_and_label() {
     ] {
         harness.run_ok(&format!("apply -f {pi}")).await;
         // Orphaning would wait for the garbage collector, which is not running.
-        let line = if line.contains("cascade=false") { format!("{line} --wait=false") } else { line };
+        let line =
+            if line.contains("cascade=false") { format!("{line} --wait=false") } else { line };
         assert_eq!(harness.run_ok(&line).await, expected, "{line}");
         if line.contains("cascade=false") {
             harness
                 .server
-                .merge_patch("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"metadata": {"finalizers": null}}))
+                .merge_patch(
+                    "/apis/batch/v1/namespaces/default/jobs/pi",
+                    &json!({"metadata": {"finalizers": null}}),
+                )
                 .await
                 .unwrap();
         }
@@ -182,9 +275,15 @@ async fn delete_by_name_file_and_label() {
     }
     harness.run_ok(&format!("apply -f {pi}")).await;
     harness.run(&format!("delete -f {pi} -l tier=test")).await;
-    assert_eq!(harness.run_ok(&format!("delete -f {pi} -l tier!=test")).await, "job.batch \"pi\" deleted\n");
+    assert_eq!(
+        harness.run_ok(&format!("delete -f {pi} -l tier!=test")).await,
+        "job.batch \"pi\" deleted\n"
+    );
     let output = harness.run("delete job pi").await;
-    assert_eq!((output.code, output.err.as_str()), (1, "Error from server (NotFound): jobs.batch \"pi\" not found\n"));
+    assert_eq!(
+        (output.code, output.err.as_str()),
+        (1, "Error from server (NotFound): jobs.batch \"pi\" not found\n")
+    );
     harness.run_ok("delete job pi --ignore-not-found").await;
     let output = harness.run("delete jobs").await;
     assert!(output.code == 1 && output.err.contains("no name was specified"), "{output:?}");
@@ -206,7 +305,8 @@ impl io::Write for BrokenPipe {
 #[tokio::test]
 async fn commands_finish_despite_broken_pipe() {
     let mut harness = TestServer::new().await;
-    let maps = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: b}\n";
+    let maps = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\napiVersion: v1\n\
+         kind: ConfigMap\nmetadata: {name: b}\n";
     let maps = harness.manifest("maps.yaml", maps);
     harness.context.terminal = Terminal::new(BrokenPipe, harness.err.clone());
     for (line, code, expected_count) in [
@@ -217,6 +317,10 @@ async fn commands_finish_despite_broken_pipe() {
     ] {
         let output = harness.run(&line).await;
         let list = harness.server.get("/api/v1/namespaces/default/configmaps").await.unwrap();
-        assert_eq!((output.code, list["items"].as_array().unwrap().len()), (code, expected_count), "{line}: {output:?}");
+        assert_eq!(
+            (output.code, list["items"].as_array().unwrap().len()),
+            (code, expected_count),
+            "{line}: {output:?}"
+        );
     }
 }

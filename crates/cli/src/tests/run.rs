@@ -1,14 +1,22 @@
 //! Tests for the outcomes, logs, errors and interrupts of `run`.
 
-use super::{CommandOutput, TestServer, LONG_LINE_POD, long_line};
-use crate::commands::run::{Request, run_with_context};
-use crate::limits::{CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT};
-use crate::watcher::{Change, follow};
-use futures::{StreamExt, stream::once};
-use serde_json::{Value, json};
 use std::{future::pending, pin::pin};
 
-async fn run(harness: &TestServer, file: String, interrupted: impl Future<Output = ()>) -> CommandOutput {
+use futures::{StreamExt, stream::once};
+use serde_json::{Value, json};
+
+use super::{CommandOutput, LONG_LINE_POD, TestServer, long_line};
+use crate::{
+    commands::run::{Request, run_with_context},
+    limits::{CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT},
+    watcher::{Change, follow},
+};
+
+async fn run(
+    harness: &TestServer,
+    file: String,
+    interrupted: impl Future<Output = ()>,
+) -> CommandOutput {
     let request = Request { file, namespace: "default".into(), is_ephemeral_server: false };
     let code = run_with_context(&harness.context, request, once(interrupted)).await;
     CommandOutput { code, out: harness.out.take(), err: harness.err.take() }
@@ -28,7 +36,14 @@ async fn wait_for_job(harness: &TestServer) -> Value {
 
 fn terminated(code: i64) -> Value {
     let at = "2026-01-01T00:00:00Z";
-    json!({"terminated": {"exitCode": code, "reason": if code == 0 { "Completed" } else { "Error" }, "startedAt": at, "finishedAt": at}})
+    json!({
+        "terminated": {
+            "exitCode": code,
+            "reason": if code == 0 { "Completed" } else { "Error" },
+            "startedAt": at,
+            "finishedAt": at,
+        },
+    })
 }
 
 #[tokio::test]
@@ -42,14 +57,19 @@ async fn prints_logs_of_completed_job() {
         harness.create_pod(&other, "foreign").await;
         harness.set_pod("foreign", "Succeeded", terminated(0)).await;
         harness.create_pod(&job, "pi-1").await;
-        harness.set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
+        harness
+            .set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+            .await;
         harness.set_pod("pi-1", "Succeeded", terminated(0)).await;
         harness.set_job("pi", TestServer::completed()).await;
     };
     let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
     assert_eq!(output.code, 0, "{output:?}");
     // A single Pod's lines are printed once, without a prefix.
-    assert_eq!(output.out, "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true\n");
+    assert_eq!(
+        output.out,
+        "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true\n"
+    );
     assert!(
         output.err.contains("job.batch/pi created\n")
             && output.err.contains("1/1 succeeded")
@@ -62,13 +82,24 @@ async fn prints_logs_of_completed_job() {
 #[tokio::test]
 async fn extends_and_restores_short_ttl() {
     let harness = TestServer::new().await;
-    let manifest = include_str!("../../../../examples/pi.yaml").replacen("\nspec:\n", "\nspec:\n  ttlSecondsAfterFinished: 0\n", 1);
+    let manifest = include_str!("../../../../examples/pi.yaml").replacen(
+        "\nspec:\n",
+        "\nspec:\n  ttlSecondsAfterFinished: 0\n",
+        1,
+    );
     let controller = async {
         assert_eq!(wait_for_job(&harness).await["spec"]["ttlSecondsAfterFinished"], 3600);
         harness.set_job("pi", TestServer::completed()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.manifest("short.yaml", &manifest), pending()), controller);
-    assert_eq!((output.code, &wait_for_job(&harness).await["spec"]["ttlSecondsAfterFinished"]), (0, &json!(0)), "{output:?}");
+    let (output, ()) = tokio::join!(
+        run(&harness, harness.manifest("short.yaml", &manifest), pending()),
+        controller
+    );
+    assert_eq!(
+        (output.code, &wait_for_job(&harness).await["spec"]["ttlSecondsAfterFinished"]),
+        (0, &json!(0)),
+        "{output:?}"
+    );
 }
 
 #[tokio::test]
@@ -81,7 +112,12 @@ async fn does_not_split_long_lines_when_piped() {
         harness.set_job("pi", TestServer::completed()).await;
     };
     let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
-    assert!(output.code == 0 && output.out == long_line(), "{} lines of {} bytes", output.out.lines().count(), output.out.len());
+    assert!(
+        output.code == 0 && output.out == long_line(),
+        "{} lines of {} bytes",
+        output.out.lines().count(),
+        output.out.len()
+    );
 }
 
 #[tokio::test]
@@ -110,7 +146,9 @@ async fn prefixes_logs_of_retries() {
         let job = wait_for_job(&harness).await;
         for (name, code) in [("pi-1", 1), ("pi-2", 0)] {
             harness.create_pod(&job, name).await;
-            harness.set_pod(name, if code == 0 { "Succeeded" } else { "Failed" }, terminated(code)).await;
+            harness
+                .set_pod(name, if code == 0 { "Succeeded" } else { "Failed" }, terminated(code))
+                .await;
         }
         harness.set_job("pi", TestServer::completed()).await;
     };
@@ -127,16 +165,28 @@ async fn reports_image_pull_error_once() {
         let job = wait_for_job(&harness).await;
         harness.create_pod(&job, "pi-1").await;
         for reason in ["ErrImagePull", "ImagePullBackOff", "ErrImagePull"] {
-            harness.set_pod("pi-1", "Pending", json!({"waiting": {"reason": reason, "message": "the registry cannot be reached"}})).await;
+            harness.set_pod(
+                "pi-1",
+                "Pending",
+                json!({"waiting": {"reason": reason, "message": "the registry cannot be reached"}})
+            ).await;
         }
-        harness.server.delete("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
+        harness
+            .server
+            .delete(
+                "/apis/batch/v1/namespaces/default/jobs/pi",
+                &json!({"propagationPolicy": "Background"}),
+            )
+            .await
+            .unwrap();
     };
     let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
     assert_eq!(output.code, 1, "{output:?}");
     assert_eq!(output.err.matches("cannot start").count(), 1, "{}", output.err);
     assert_eq!(output.err.matches("waiting for an image: ").count(), 1, "{}", output.err);
     assert!(
-        output.err.contains(": the registry cannot be reached\n") && output.err.contains("job.batch/pi was deleted before it finished\n"),
+        output.err.contains(": the registry cannot be reached\n")
+            && output.err.contains("job.batch/pi was deleted before it finished\n"),
         "{}",
         output.err
     );
@@ -145,19 +195,37 @@ async fn reports_image_pull_error_once() {
 #[tokio::test]
 async fn reports_suspended_job() {
     let harness = TestServer::new().await;
-    let manifest = include_str!("../../../../examples/pi.yaml").replacen("\nspec:\n", "\nspec:\n  suspend: true\n", 1);
+    let manifest = include_str!("../../../../examples/pi.yaml").replacen(
+        "\nspec:\n",
+        "\nspec:\n  suspend: true\n",
+        1,
+    );
     let controller = async {
         let mut stderr = String::new();
         while !stderr.contains("suspended, 0 active") {
             harness.err.written().await;
             stderr += &harness.err.take();
         }
-        harness.server.delete("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
+        harness
+            .server
+            .delete(
+                "/apis/batch/v1/namespaces/default/jobs/pi",
+                &json!({"propagationPolicy": "Background"}),
+            )
+            .await
+            .unwrap();
         stderr
     };
-    let (output, stderr) = tokio::join!(run(&harness, harness.manifest("held.yaml", &manifest), pending()), controller);
+    let (output, stderr) = tokio::join!(
+        run(&harness, harness.manifest("held.yaml", &manifest), pending()),
+        controller
+    );
     let stderr = stderr + &output.err;
-    assert_eq!((output.code, stderr.matches("job.batch/pi is suspended: waiting until").count()), (1, 1), "{stderr}");
+    assert_eq!(
+        (output.code, stderr.matches("job.batch/pi is suspended: waiting until").count()),
+        (1, 1),
+        "{stderr}"
+    );
 }
 
 #[tokio::test]
@@ -166,9 +234,19 @@ async fn reports_pod_creation_error_once() {
     let controller = async {
         let job = wait_for_job(&harness).await;
         for name in ["a", "b"] {
-            let involved_object = json!({"kind": "Job", "namespace": "etl", "name": "pi", "uid": job["metadata"]["uid"]});
-            let event = json!({"metadata": {"name": name}, "involvedObject": involved_object, "type": "Warning", "reason": "FailedCreate",
-                "message": "Error creating: no such account"});
+            let involved_object = json!({
+                "kind": "Job",
+                "namespace": "etl",
+                "name": "pi",
+                "uid": job["metadata"]["uid"],
+            });
+            let event = json!({
+                "metadata": {"name": name},
+                "involvedObject": involved_object,
+                "type": "Warning",
+                "reason": "FailedCreate",
+                "message": "Error creating: no such account",
+            });
             harness.server.post("/api/v1/namespaces/etl/events", &event).await.unwrap();
         }
         let mut stderr = String::new();
@@ -176,32 +254,77 @@ async fn reports_pod_creation_error_once() {
             harness.err.written().await;
             stderr += &harness.err.take();
         }
-        harness.server.delete("/apis/batch/v1/namespaces/etl/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
+        harness
+            .server
+            .delete(
+                "/apis/batch/v1/namespaces/etl/jobs/pi",
+                &json!({"propagationPolicy": "Background"}),
+            )
+            .await
+            .unwrap();
         stderr
     };
-    let manifest = include_str!("../../../../examples/pi.yaml").replacen("name: pi\n", "name: pi\n  namespace: etl\n", 1);
-    let request = Request { file: harness.manifest("etl.yaml", &manifest), namespace: "default".into(), is_ephemeral_server: true };
-    let (code, stderr) = tokio::join!(run_with_context(&harness.context, request, futures::stream::pending()), controller);
+    let manifest = include_str!("../../../../examples/pi.yaml").replacen(
+        "name: pi\n",
+        "name: pi\n  namespace: etl\n",
+        1,
+    );
+    let request = Request {
+        file: harness.manifest("etl.yaml", &manifest),
+        namespace: "default".into(),
+        is_ephemeral_server: true,
+    };
+    let (code, stderr) = tokio::join!(
+        run_with_context(&harness.context, request, futures::stream::pending()),
+        controller
+    );
     let stderr = stderr + &harness.err.take();
-    assert_eq!((code, stderr.matches("job.batch/pi cannot create a Pod yet: Error creating: no such account\n").count()), (1, 1), "{stderr}");
+    assert_eq!(
+        (
+            code,
+            stderr
+                .matches("job.batch/pi cannot create a Pod yet: Error creating: no such account\n")
+                .count()
+        ),
+        (1, 1),
+        "{stderr}"
+    );
 }
 
 #[tokio::test]
 async fn rejected_manifest_exits_with_2_and_rolls_back() {
     let harness = TestServer::new().await;
-    let bad = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: bad}\nspec: {parallelism: -1, template: {spec: {restartPolicy: Always, containers: [{name: c, image: i}]}}}\n";
+    let bad = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: bad}\n\
+         spec: {parallelism: -1, template: {spec: {restartPolicy: Always, containers: [{name: c, \
+         image: i}]}}}\n";
     let good = include_str!("../../../../examples/pi.yaml");
     for (name, text, expected) in [
         (
             "invalid",
             bad.to_string(),
-            vec!["Error from server (Invalid)", "\n  spec.parallelism: Invalid value", "\n  spec.template.spec.restartPolicy"],
+            vec![
+                "Error from server (Invalid)",
+                "\n  spec.parallelism: Invalid value",
+                "\n  spec.template.spec.restartPolicy",
+            ],
         ),
-        ("the second is invalid", format!("{good}\n---\n{bad}"), vec!["job.batch/pi created", "spec.parallelism"]),
+        (
+            "the second is invalid",
+            format!("{good}\n---\n{bad}"),
+            vec!["job.batch/pi created", "spec.parallelism"],
+        ),
         ("unknown field", good.replace("backoffLimit", "backOffLimit"), vec!["backOffLimit"]),
-        ("no Job", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\n".into(), vec!["the manifest contains no Job (found ConfigMap)"]),
+        (
+            "no Job",
+            "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\n".into(),
+            vec!["the manifest contains no Job (found ConfigMap)"],
+        ),
         ("not YAML", "a: [".into(), vec!["not valid YAML"]),
-        ("no such namespace", good.replacen("name: pi\n", "name: pi\n  namespace: none\n", 1), vec!["namespaces \"none\" not found"]),
+        (
+            "no such namespace",
+            good.replacen("name: pi\n", "name: pi\n  namespace: none\n", 1),
+            vec!["namespaces \"none\" not found"],
+        ),
     ] {
         let path = harness.manifest("m.yaml", &text);
         let output = run(&harness, path, pending()).await;
@@ -211,21 +334,39 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
         }
         // No garbage collector is running, so remove the finalizer of a rolled-back Job.
         for job in harness.run_ok("get jobs -o name").await.lines() {
-            let deleting = harness.run_ok(&format!("get {} -o jsonpath={{.metadata.deletionTimestamp}}", job.replace(".batch", ""))).await;
+            let deleting = harness
+                .run_ok(&format!(
+                    "get {} -o jsonpath={{.metadata.deletionTimestamp}}",
+                    job.replace(".batch", "")
+                ))
+                .await;
             assert!(!deleting.is_empty(), "{name}: {job} was not deleted");
             harness
                 .server
-                .merge_patch("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"metadata": {"finalizers": null}}))
+                .merge_patch(
+                    "/apis/batch/v1/namespaces/default/jobs/pi",
+                    &json!({"metadata": {"finalizers": null}}),
+                )
                 .await
                 .unwrap();
         }
     }
     harness.run_ok(&format!("apply -f {}", harness.pi())).await;
     let output = run(&harness, harness.pi(), pending()).await;
-    assert!(output.code == 2 && output.err.contains("already exists; delete it first"), "{output:?}");
-    assert_eq!(harness.run_ok("get jobs -o name").await, "job.batch/pi\n", "the existing Job should be kept");
+    assert!(
+        output.code == 2 && output.err.contains("already exists; delete it first"),
+        "{output:?}"
+    );
+    assert_eq!(
+        harness.run_ok("get jobs -o name").await,
+        "job.batch/pi\n",
+        "the existing Job should be kept"
+    );
     let output = run(&harness, "/nonexistent/pi.yaml".into(), pending()).await;
-    assert!(output.code == 2 && output.err.contains("failed to read manifest /nonexistent/pi.yaml"), "{output:?}");
+    assert!(
+        output.code == 2 && output.err.contains("failed to read manifest /nonexistent/pi.yaml"),
+        "{output:?}"
+    );
 }
 
 #[tokio::test]
@@ -235,7 +376,9 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
     let controller = async {
         let job = wait_for_job(&harness).await;
         harness.create_pod(&job, "pi-1").await;
-        harness.set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
+        harness
+            .set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+            .await;
         interrupt.send(()).unwrap();
         // Wait for the deletion, then simulate the garbage collector and the node agent.
         let path = "/apis/batch/v1/namespaces/default/jobs";
@@ -250,8 +393,16 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
                 break;
             }
         }
-        harness.server.delete("/api/v1/namespaces/default/pods/pi-1", &json!({"gracePeriodSeconds": 0})).await.unwrap();
-        harness.server.merge_patch(&format!("{path}/pi"), &json!({"metadata": {"finalizers": null}})).await.unwrap();
+        harness
+            .server
+            .delete("/api/v1/namespaces/default/pods/pi-1", &json!({"gracePeriodSeconds": 0}))
+            .await
+            .unwrap();
+        harness
+            .server
+            .merge_patch(&format!("{path}/pi"), &json!({"metadata": {"finalizers": null}}))
+            .await
+            .unwrap();
     };
     let stop = async {
         let _ = interrupted.await;
@@ -266,12 +417,18 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
 async fn second_interrupt_shortens_wait_for_deletion() {
     let harness = TestServer::new().await;
     // Without a garbage collector, the deletion never finishes.
-    let interrupts = once(wait_for_job(&harness)).map(drop).chain(once(async { tokio::time::pause() }));
-    let request = Request { file: harness.pi(), namespace: "default".into(), is_ephemeral_server: false };
+    let interrupts =
+        once(wait_for_job(&harness)).map(drop).chain(once(async { tokio::time::pause() }));
+    let request =
+        Request { file: harness.pi(), namespace: "default".into(), is_ephemeral_server: false };
     let start = tokio::time::Instant::now();
     assert_eq!(run_with_context(&harness.context, request, interrupts).await, 130);
     // With the clock paused, the elapsed time shows which timeout fired.
-    assert!((CLEANUP_TIMEOUT..INTERRUPT_TIMEOUT).contains(&start.elapsed()), "{:?}", start.elapsed());
+    assert!(
+        (CLEANUP_TIMEOUT..INTERRUPT_TIMEOUT).contains(&start.elapsed()),
+        "{:?}",
+        start.elapsed()
+    );
 }
 
 #[tokio::test]

@@ -1,20 +1,45 @@
 //! Tests for `wait`, `delete`, `get --watch` and `logs`.
 
-use super::TestServer;
 use serde_json::json;
+
+use super::TestServer;
 
 #[tokio::test]
 async fn waits_for_condition() {
     let harness = TestServer::new().await;
     harness.run_ok(&format!("apply -f {}", harness.pi())).await;
-    let output = harness.run_while("wait --for=condition=complete job/pi --timeout=60s", harness.set_job("pi", TestServer::completed())).await;
-    assert_eq!((output.code, output.out.as_str()), (0, "job.batch/pi condition met\n"), "{output:?}");
-    assert_eq!(harness.run_ok("wait --for=condition=complete jobs --all --timeout=0").await, "job.batch/pi condition met\n");
-    assert_eq!(harness.run_ok("wait --for=jsonpath={.status.succeeded}=1 job/pi").await, "job.batch/pi condition met\n");
+    let output = harness
+        .run_while(
+            "wait --for=condition=complete job/pi --timeout=60s",
+            harness.set_job("pi", TestServer::completed()),
+        )
+        .await;
+    assert_eq!(
+        (output.code, output.out.as_str()),
+        (0, "job.batch/pi condition met\n"),
+        "{output:?}"
+    );
+    assert_eq!(
+        harness.run_ok("wait --for=condition=complete jobs --all --timeout=0").await,
+        "job.batch/pi condition met\n"
+    );
+    assert_eq!(
+        harness.run_ok("wait --for=jsonpath={.status.succeeded}=1 job/pi").await,
+        "job.batch/pi condition met\n"
+    );
     for (line, expected) in [
-        ("wait --for=condition=failed job/pi --timeout=0", "error: condition not met for jobs/pi\n"),
-        ("wait --for=condition=failed job/pi --timeout=50ms", "error: timed out waiting for the condition on jobs/pi\n"),
-        ("wait --for=condition=complete job/none", "Error from server (NotFound): jobs.batch \"none\" not found\n"),
+        (
+            "wait --for=condition=failed job/pi --timeout=0",
+            "error: condition not met for jobs/pi\n",
+        ),
+        (
+            "wait --for=condition=failed job/pi --timeout=50ms",
+            "error: timed out waiting for the condition on jobs/pi\n",
+        ),
+        (
+            "wait --for=condition=complete job/none",
+            "Error from server (NotFound): jobs.batch \"none\" not found\n",
+        ),
         ("wait --for=condition=complete jobs -l a=b", "error: no matching resources found\n"),
     ] {
         let output = harness.run(line).await;
@@ -33,7 +58,11 @@ async fn wait_for_deletion_and_creation() {
         harness.server.delete(path, &options).await.unwrap();
     };
     let output = harness.run_while("wait --for=delete job/pi --timeout=60s", delete).await;
-    assert_eq!((output.code, output.out.as_str()), (0, "job.batch/pi condition met\n"), "{output:?}");
+    assert_eq!(
+        (output.code, output.out.as_str()),
+        (0, "job.batch/pi condition met\n"),
+        "{output:?}"
+    );
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}});
     let create = async {
         harness.server.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
@@ -45,13 +74,24 @@ async fn wait_for_deletion_and_creation() {
 #[tokio::test]
 async fn delete_returns_when_the_object_is_gone() {
     let harness = TestServer::new().await;
-    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c", "finalizers": ["x.example/held"]}});
+    let map = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "c", "finalizers": ["x.example/held"]},
+    });
     harness.server.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
     let output = harness.run("delete configmap c --timeout=50ms").await;
-    assert_eq!((output.code, output.err.as_str()), (1, "error: timed out waiting for the deletion of configmap/c\n"));
+    assert_eq!(
+        (output.code, output.err.as_str()),
+        (1, "error: timed out waiting for the deletion of configmap/c\n")
+    );
     let release = json!({"metadata": {"finalizers": null}});
     let release = async {
-        harness.server.merge_patch("/api/v1/namespaces/default/configmaps/c", &release).await.unwrap();
+        harness
+            .server
+            .merge_patch("/api/v1/namespaces/default/configmaps/c", &release)
+            .await
+            .unwrap();
     };
     let output = harness.run_while("delete configmap c --timeout=60s", release).await;
     assert_eq!(output.code, 0, "{output:?}");
@@ -98,21 +138,43 @@ async fn prints_pod_and_job_logs() {
     let job = harness.server.get("/apis/batch/v1/namespaces/default/jobs/pi").await.unwrap();
     harness.create_pod(&job, "pi-1").await;
     for line in ["logs pi-1", "logs pi-1 --container=", "logs pi-1 --limit-bytes=0"] {
-        assert_eq!(harness.run_ok(line).await, "first line of pi-1\nquery container=pi\n", "{line}");
+        assert_eq!(
+            harness.run_ok(line).await,
+            "first line of pi-1\nquery container=pi\n",
+            "{line}"
+        );
     }
     let output = harness.run("logs pi-1 --tail=-5").await;
-    assert_eq!((output.code, output.err.as_str()), (1, "error: --tail must be greater than or equal to -1\n"));
-    assert_eq!(harness.run_ok("logs job/pi --tail=5 --timestamps").await, "first line of pi-1\nquery container=pi&tailLines=5&timestamps=true\n");
+    assert_eq!(
+        (output.code, output.err.as_str()),
+        (1, "error: --tail must be greater than or equal to -1\n")
+    );
+    assert_eq!(
+        harness.run_ok("logs job/pi --tail=5 --timestamps").await,
+        "first line of pi-1\nquery container=pi&tailLines=5&timestamps=true\n"
+    );
     assert_eq!(
         harness.run_ok("logs -l job-name=pi --prefix").await,
         "[pod/pi-1/pi] first line of pi-1\n[pod/pi-1/pi] query container=pi&tailLines=10\n"
     );
     harness.create_pod(&job, "pi-2").await;
-    harness.set_pod("pi-2", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
+    harness
+        .set_pod("pi-2", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+        .await;
     let output = harness.run("logs job/pi").await;
-    assert_eq!((output.out.lines().next(), output.err.as_str()), (Some("first line of pi-2"), "Found 2 pods, using pod/pi-2\n"));
+    assert_eq!(
+        (output.out.lines().next(), output.err.as_str()),
+        (Some("first line of pi-2"), "Found 2 pods, using pod/pi-2\n")
+    );
     harness.create_pod(&job, super::LONG_LINE_POD).await;
-    assert!(harness.run_ok("logs long --prefix").await == format!("[pod/long/pi] {}", super::long_line()), "a long line should not be split");
+    assert!(
+        harness.run_ok("logs long --prefix").await
+            == format!("[pod/long/pi] {}", super::long_line()),
+        "a long line should not be split"
+    );
     let output = harness.run("logs none").await;
-    assert_eq!((output.code, output.err.as_str()), (1, "Error from server (NotFound): pods \"none\" not found\n"));
+    assert_eq!(
+        (output.code, output.err.as_str()),
+        (1, "Error from server (NotFound): pods \"none\" not found\n")
+    );
 }

@@ -12,14 +12,21 @@ use k8s_openapi::api::{
     authentication::v1::TokenRequest,
     core::v1::{Pod, ServiceAccount},
 };
-use kube::api::{DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams, WatchParams};
-use kube::core::{DynamicResourceScope, NamespaceResourceScope, ObjectList, PartialObjectMeta, Request, TypeMeta, WatchEvent};
-use kube::{Client, Error, Resource, Result};
+use kube::{
+    Client, Error, Resource, Result,
+    api::{
+        DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams, WatchParams,
+    },
+    core::{
+        DynamicResourceScope, NamespaceResourceScope, ObjectList, PartialObjectMeta, Request,
+        TypeMeta, WatchEvent,
+    },
+};
 use piecework_codec::Codec;
+use raw::{BuiltRequest, RawApi};
 use serde::Serialize;
 
 use crate::patch::is_not_found;
-use raw::{BuiltRequest, RawApi};
 
 /// Access to the objects of kind `K` in one namespace or in the whole cluster.
 ///
@@ -128,15 +135,23 @@ impl<K: Codec + Clone> Api<K> {
     /// Fails if the request fails or the response cannot be decoded.
     pub async fn list(&self, params: &ListParams) -> Result<ObjectList<K>> {
         let page = self.raw.list(params).await?;
-        let items = page.items.iter().flatten().map(|item| decode(item.get())).collect::<Result<_>>()?;
-        Ok(ObjectList { types: TypeMeta { api_version: page.api_version, kind: page.kind }, metadata: page.metadata, items })
+        let items =
+            page.items.iter().flatten().map(|item| decode(item.get())).collect::<Result<_>>()?;
+        Ok(ObjectList {
+            types: TypeMeta { api_version: page.api_version, kind: page.kind },
+            metadata: page.metadata,
+            items,
+        })
     }
 
     /// Lists the metadata of objects.
     ///
     /// # Errors
     /// Fails if the request fails or the response cannot be decoded.
-    pub async fn list_metadata(&self, params: &ListParams) -> Result<ObjectList<PartialObjectMeta>> {
+    pub async fn list_metadata(
+        &self,
+        params: &ListParams,
+    ) -> Result<ObjectList<PartialObjectMeta>> {
         self.to_metadata_api().list(params).await
     }
 
@@ -152,8 +167,15 @@ impl<K: Codec + Clone> Api<K> {
     ///
     /// # Errors
     /// Fails if the request fails or the response cannot be decoded.
-    pub async fn create_subresource<T: Codec>(&self, subresource: &str, name: &str, params: &PostParams, body: &impl Codec) -> Result<T> {
-        self.fetch(self.raw.request.create_subresource(subresource, name, params, encode(body)?)).await
+    pub async fn create_subresource<T: Codec>(
+        &self,
+        subresource: &str,
+        name: &str,
+        params: &PostParams,
+        body: &impl Codec,
+    ) -> Result<T> {
+        self.fetch(self.raw.request.create_subresource(subresource, name, params, encode(body)?))
+            .await
     }
 
     /// Replaces an object.
@@ -176,15 +198,27 @@ impl<K: Codec + Clone> Api<K> {
     ///
     /// # Errors
     /// Fails if the resource version is stale, the object is invalid, or the request fails.
-    pub async fn replace_subresource(&self, subresource: &str, name: &str, params: &PostParams, object: &K) -> Result<K> {
-        self.fetch(self.raw.request.replace_subresource(subresource, name, params, encode(object)?)).await
+    pub async fn replace_subresource(
+        &self,
+        subresource: &str,
+        name: &str,
+        params: &PostParams,
+        object: &K,
+    ) -> Result<K> {
+        self.fetch(self.raw.request.replace_subresource(subresource, name, params, encode(object)?))
+            .await
     }
 
     /// Patches an object.
     ///
     /// # Errors
     /// Fails if the request fails or the response cannot be decoded.
-    pub async fn patch(&self, name: &str, params: &PatchParams, patch: &Patch<impl Serialize>) -> Result<K> {
+    pub async fn patch(
+        &self,
+        name: &str,
+        params: &PatchParams,
+        patch: &Patch<impl Serialize>,
+    ) -> Result<K> {
         self.fetch(self.raw.request.patch(name, params, patch)).await
     }
 
@@ -192,7 +226,12 @@ impl<K: Codec + Clone> Api<K> {
     ///
     /// # Errors
     /// Fails if the request fails or the response cannot be decoded.
-    pub async fn patch_status(&self, name: &str, params: &PatchParams, patch: &Patch<impl Serialize>) -> Result<K> {
+    pub async fn patch_status(
+        &self,
+        name: &str,
+        params: &PatchParams,
+        patch: &Patch<impl Serialize>,
+    ) -> Result<K> {
         self.fetch(self.raw.request.patch_subresource("status", name, params, patch)).await
     }
 
@@ -201,14 +240,21 @@ impl<K: Codec + Clone> Api<K> {
     /// # Errors
     /// Fails if the object does not exist, a precondition is not met, or the request fails.
     pub async fn delete(&self, name: &str, params: &DeleteParams) -> Result<()> {
-        self.raw.send(self.raw.request.delete(name, params).map_err(Error::BuildRequest)?).await.map(drop)
+        self.raw
+            .send(self.raw.request.delete(name, params).map_err(Error::BuildRequest)?)
+            .await
+            .map(drop)
     }
 
     /// Watches for changes after `version`. Use an informer for busy or long-lived watches.
     ///
     /// # Errors
     /// Fails if the watch cannot be started. Later errors are items of the stream.
-    pub async fn watch(&self, params: &WatchParams, version: &str) -> Result<impl Stream<Item = Result<WatchEvent<K>>> + use<K>> {
+    pub async fn watch(
+        &self,
+        params: &WatchParams,
+        version: &str,
+    ) -> Result<impl Stream<Item = Result<WatchEvent<K>>> + use<K>> {
         let events = self.raw.watch(params, version).await?;
         Ok(events.map(|event| {
             Ok(match event? {
@@ -237,7 +283,12 @@ impl Api<ServiceAccount> {
     ///
     /// # Errors
     /// Fails if the request fails or the response cannot be decoded.
-    pub async fn create_token_request(&self, name: &str, params: &PostParams, request: &TokenRequest) -> Result<TokenRequest> {
+    pub async fn create_token_request(
+        &self,
+        name: &str,
+        params: &PostParams,
+        request: &TokenRequest,
+    ) -> Result<TokenRequest> {
         self.create_subresource("token", name, params, request).await
     }
 }

@@ -4,9 +4,11 @@
 
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
-use kube::api::{ListParams, WatchParams};
-use kube::core::{Request, WatchEvent};
-use kube::{Client, Error, Result};
+use kube::{
+    Client, Error, Result,
+    api::{ListParams, WatchParams},
+    core::{Request, WatchEvent},
+};
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
 
@@ -48,12 +50,20 @@ impl RawApi {
     }
 
     #[inline(never)]
-    pub(super) fn watch(&self, params: &WatchParams, version: &str) -> BoxFuture<'_, Result<EventStream>> {
+    pub(super) fn watch(
+        &self,
+        params: &WatchParams,
+        version: &str,
+    ) -> BoxFuture<'_, Result<EventStream>> {
         let request = self.build_watch(params, version);
         Box::pin(async move { Ok(self.client.request_events::<Value>(request?).await?.boxed()) })
     }
 
-    pub(crate) fn build_watch(&self, params: &WatchParams, version: &str) -> Result<http::Request<Vec<u8>>> {
+    pub(crate) fn build_watch(
+        &self,
+        params: &WatchParams,
+        version: &str,
+    ) -> Result<http::Request<Vec<u8>>> {
         let build = if self.metadata_only { Request::watch_metadata } else { Request::watch };
         build(&self.request, params, version).map_err(Error::BuildRequest)
     }

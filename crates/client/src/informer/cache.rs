@@ -3,9 +3,11 @@
 //! Only the informer writes to it. A relist is applied atomically, and reads return objects in key
 //! order.
 
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
-use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    ops::Bound,
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
@@ -28,7 +30,9 @@ impl<K> Clone for Delta<K> {
     fn clone(&self) -> Self {
         match self {
             Delta::Added(object) => Delta::Added(Arc::clone(object)),
-            Delta::Updated { old, new } => Delta::Updated { old: Arc::clone(old), new: Arc::clone(new) },
+            Delta::Updated { old, new } => {
+                Delta::Updated { old: Arc::clone(old), new: Arc::clone(new) }
+            }
             Delta::Deleted(object) => Delta::Deleted(Arc::clone(object)),
         }
     }
@@ -124,7 +128,11 @@ impl<K> Clone for Cache<K> {
 
 impl<K> std::fmt::Debug for Cache<K> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Cache").field("objects", &self.read().objects.len()).field("synced", &self.synced.initialized()).finish()
+        formatter
+            .debug_struct("Cache")
+            .field("objects", &self.read().objects.len())
+            .field("synced", &self.synced.initialized())
+            .finish()
     }
 }
 
@@ -138,7 +146,13 @@ impl<K> Cache<K> {
     }
 
     pub(super) fn new(synced: Arc<SetOnce<()>>) -> Self {
-        Cache { contents: Arc::new(RwLock::new(Contents { objects: BTreeMap::new(), indexes: BTreeMap::new() })), synced }
+        Cache {
+            contents: Arc::new(RwLock::new(Contents {
+                objects: BTreeMap::new(),
+                indexes: BTreeMap::new(),
+            })),
+            synced,
+        }
     }
 
     /// Returns the object with the given [`object_key`].
@@ -174,16 +188,26 @@ impl<K> Cache<K> {
     /// missed nor duplicated.
     pub fn by_indexes<const N: usize>(&self, lookups: [(&str, &str); N]) -> Vec<Arc<K>> {
         let contents = self.read();
-        let keys = lookups.iter().flat_map(|(name, value)| contents.index(name).keys.get(*value).into_iter().flatten());
+        let keys = lookups
+            .iter()
+            .flat_map(|(name, value)| contents.index(name).keys.get(*value).into_iter().flatten());
         keys.filter_map(|key| contents.objects.get(key).map(Arc::clone)).collect()
     }
 
     /// Returns the first result of [`Self::by_index`] that matches `predicate`, without collecting
     /// the rest.
-    pub fn find_by_index(&self, name: &str, value: &str, predicate: impl Fn(&K) -> bool) -> Option<Arc<K>> {
+    pub fn find_by_index(
+        &self,
+        name: &str,
+        value: &str,
+        predicate: impl Fn(&K) -> bool,
+    ) -> Option<Arc<K>> {
         let contents = self.read();
         let keys = contents.index(name).keys.get(value)?;
-        keys.iter().filter_map(|key| contents.objects.get(key)).find(|object| predicate(object)).map(Arc::clone)
+        keys.iter()
+            .filter_map(|key| contents.objects.get(key))
+            .find(|object| predicate(object))
+            .map(Arc::clone)
     }
 
     /// Returns `true` if [`Self::by_index`] would return any object.
@@ -194,8 +218,13 @@ impl<K> Cache<K> {
     /// Returns the index values that start with `prefix`, in order.
     pub fn index_values(&self, name: &str, prefix: &str) -> Vec<String> {
         let contents = self.read();
-        let from_prefix = contents.index(name).keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from_prefix.map(|(value, _)| value).take_while(|value| value.starts_with(prefix)).cloned().collect()
+        let from_prefix =
+            contents.index(name).keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from_prefix
+            .map(|(value, _)| value)
+            .take_while(|value| value.starts_with(prefix))
+            .cloned()
+            .collect()
     }
 
     /// Waits until the initial list is cached and delivered to handlers. Never resolves if the
@@ -221,8 +250,12 @@ fn same_version(left: &ObjectMeta, right: &ObjectMeta) -> bool {
 impl<K: Resource> Contents<K> {
     fn put(&mut self, key: String, new: Arc<K>) -> Vec<Delta<K>> {
         let (key, old) = match self.objects.entry(key.into()) {
-            Entry::Occupied(cached) if same_version(cached.get().meta(), new.meta()) => return Vec::new(),
-            Entry::Occupied(mut cached) => (Arc::clone(cached.key()), Some(cached.insert(Arc::clone(&new)))),
+            Entry::Occupied(cached) if same_version(cached.get().meta(), new.meta()) => {
+                return Vec::new();
+            }
+            Entry::Occupied(mut cached) => {
+                (Arc::clone(cached.key()), Some(cached.insert(Arc::clone(&new))))
+            }
             Entry::Vacant(entry) => {
                 let key = Arc::clone(entry.key());
                 entry.insert(Arc::clone(&new));
@@ -261,17 +294,26 @@ impl<K: Resource> Cache<K> {
     /// Reuses the cached object if its version matches, so that a relist does not double memory
     /// use.
     pub(super) fn intern(&self, object: K) -> Arc<K> {
-        let cached = self.get(&object_key(object.meta())).filter(|cached| same_version(cached.meta(), object.meta()));
+        let cached = self
+            .get(&object_key(object.meta()))
+            .filter(|cached| same_version(cached.meta(), object.meta()));
         cached.unwrap_or_else(|| Arc::new(object))
     }
 
     /// Replaces the contents with a full list. Returns deletions first, then other changes, each in
     /// key order.
     pub(super) fn replace(&self, objects: Vec<Arc<K>>) -> Vec<Delta<K>> {
-        let objects: BTreeMap<String, Arc<K>> = objects.into_iter().map(|object| (object_key(object.meta()), object)).collect();
+        let objects: BTreeMap<String, Arc<K>> =
+            objects.into_iter().map(|object| (object_key(object.meta()), object)).collect();
         let mut contents = self.write();
-        let deleted: Vec<Arc<str>> = contents.objects.keys().filter(|key| !objects.contains_key(key.as_ref())).cloned().collect();
-        let mut deltas: Vec<Delta<K>> = deleted.iter().filter_map(|key| contents.remove(key)).map(Delta::Deleted).collect();
+        let deleted: Vec<Arc<str>> = contents
+            .objects
+            .keys()
+            .filter(|key| !objects.contains_key(key.as_ref()))
+            .cloned()
+            .collect();
+        let mut deltas: Vec<Delta<K>> =
+            deleted.iter().filter_map(|key| contents.remove(key)).map(Delta::Deleted).collect();
         for (key, object) in objects {
             deltas.extend(contents.put(key, object));
         }

@@ -25,5 +25,9 @@ pub fn decode<K: Codec>(text: &str, projection: Projection) -> serde_json::Resul
 ///
 /// Fails if `text` is not valid JSON for `K`.
 pub fn decode_full<K: Codec>(text: &str) -> serde_json::Result<K> {
-    if text.contains(r#""managedFields":"#) { decode(text, AllBut(&[METADATA])) } else { K::from_json(text) }
+    if text.contains(r#""managedFields":"#) {
+        decode(text, AllBut(&[METADATA]))
+    } else {
+        K::from_json(text)
+    }
 }

@@ -4,20 +4,15 @@
 //! second decoder per kind (for events whose type comes last), which increases binary size and
 //! build time.
 
-use std::io::ErrorKind;
-use std::pin::Pin;
+use std::{io::ErrorKind, pin::Pin};
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::Error;
-use kube::api::WatchParams;
-use kube::core::Status;
-use serde::Deserialize;
-use serde::de::Error as _;
+use kube::{Error, api::WatchParams, core::Status};
+use serde::{Deserialize, de::Error as _};
 use serde_json::value::RawValue;
 
-use crate::api::raw::RawApi;
-use crate::metadata_only::StoredVersion;
+use crate::{api::raw::RawApi, metadata_only::StoredVersion};
 
 /// Line buffer capacity retained between events.
 const RETAINED_LINE_BYTES: usize = 16 << 10;
@@ -38,18 +33,29 @@ pub(super) struct Events {
 }
 
 impl Events {
-    pub(super) async fn watch(api: &RawApi, parameters: &WatchParams, version: &str) -> Result<Self, Error> {
+    pub(super) async fn watch(
+        api: &RawApi,
+        parameters: &WatchParams,
+        version: &str,
+    ) -> Result<Self, Error> {
         let request = api.build_watch(parameters, version)?;
-        Ok(Events { body: Box::pin(api.client.request_stream(request).await?), line: String::new() })
+        Ok(Events {
+            body: Box::pin(api.client.request_stream(request).await?),
+            line: String::new(),
+        })
     }
 
     /// Returns the next event, or `None` when the stream ends, even mid-line. An `ERROR` event
     /// becomes `Error::Api`.
-    pub(super) async fn next<K>(&mut self, mut decoder: impl FnMut(&str) -> serde_json::Result<K>) -> Result<Option<Event<K>>, Error> {
+    pub(super) async fn next<K>(
+        &mut self,
+        mut decoder: impl FnMut(&str) -> serde_json::Result<K>,
+    ) -> Result<Option<Event<K>>, Error> {
         while self.read_line().await? {
             match decode(self.line.trim_end(), &mut decoder) {
                 // Skip empty lines and a truncated last line.
-                Err(Error::SerdeError(_)) if self.line.trim().is_empty() || !self.line.ends_with('\n') => {}
+                Err(Error::SerdeError(_))
+                    if self.line.trim().is_empty() || !self.line.ends_with('\n') => {}
                 event => return event.map(Some),
             }
         }
@@ -69,11 +75,17 @@ impl Events {
 }
 
 fn is_unexpected_eof(error: &(dyn std::error::Error + 'static)) -> bool {
-    std::iter::successors(Some(error), |error| error.source())
-        .any(|cause| cause.downcast_ref::<std::io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::UnexpectedEof))
+    std::iter::successors(Some(error), |error| error.source()).any(|cause| {
+        cause
+            .downcast_ref::<std::io::Error>()
+            .is_some_and(|cause| cause.kind() == ErrorKind::UnexpectedEof)
+    })
 }
 
-fn decode<K>(line: &str, decoder: &mut impl FnMut(&str) -> serde_json::Result<K>) -> Result<Event<K>, Error> {
+fn decode<K>(
+    line: &str,
+    decoder: &mut impl FnMut(&str) -> serde_json::Result<K>,
+) -> Result<Event<K>, Error> {
     // Fast path for the usual field order, which avoids parsing the object twice.
     let split_fast = || {
         let (r#type, rest) = line.strip_prefix(r#"{"type":""#)?.split_once('"')?;
@@ -85,13 +97,18 @@ fn decode<K>(line: &str, decoder: &mut impl FnMut(&str) -> serde_json::Result<K>
     }
 }
 
-fn decode_event<K>((r#type, object): (&str, &str), decoder: &mut impl FnMut(&str) -> serde_json::Result<K>) -> Result<Event<K>, Error> {
+fn decode_event<K>(
+    (r#type, object): (&str, &str),
+    decoder: &mut impl FnMut(&str) -> serde_json::Result<K>,
+) -> Result<Event<K>, Error> {
     match r#type {
         "ADDED" | "MODIFIED" => decoder(object).map(Event::Put).map_err(Error::SerdeError),
         "DELETED" => Ok(Event::Deleted(Box::new(decode_metadata(object)?))),
         "BOOKMARK" => Ok(Event::Bookmark(decode_metadata(object)?.resource_version)),
         "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
-        other => Err(Error::SerdeError(serde_json::Error::custom(format!("unknown watch event type {other:?}")))),
+        other => Err(Error::SerdeError(serde_json::Error::custom(format!(
+            "unknown watch event type {other:?}"
+        )))),
     }
 }
 
@@ -137,8 +154,14 @@ mod tests {
             (r#"{"type":"ADDED","object":{"a":{}}}"#, put()),
             ("\n{ \"object\": {\"a\": {}}, \"type\": \"MODIFIED\" }\r\n", put()),
             (r#"{"type":"ADDED","object":{"a":{}},"more":{}}"#, put()),
-            (r#"{"type":"DELETED","object":{"metadata":{"name":"p"},"spec":7}}"#, Some(Event::Deleted(named))),
-            (r#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"9"}}}"#, Some(Event::Bookmark(Some("9".into())))),
+            (
+                r#"{"type":"DELETED","object":{"metadata":{"name":"p"},"spec":7}}"#,
+                Some(Event::Deleted(named)),
+            ),
+            (
+                r#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"9"}}}"#,
+                Some(Event::Bookmark(Some("9".into()))),
+            ),
             (r#"{"type":"ADDED","object":{"a":{}}"#, None),
             ("", None),
         ];
@@ -149,24 +172,45 @@ mod tests {
 
     #[tokio::test]
     async fn skips_only_top_level_managed_fields() {
-        let managed_fields = json!([{"manager": "a]", "fieldsV1": {"f:spec": {"k:{\"name\":\"é\"}": {}}}}]);
+        let managed_fields =
+            json!([{"manager": "a]", "fieldsV1": {"f:spec": {"k:{\"name\":\"é\"}": {}}}}]);
         let note = json!({"note": format!(r#","managedFields":{managed_fields}"#)});
-        let spec = json!({"template": {"metadata": {"annotations": {}, "managedFields": managed_fields}}});
+        let spec =
+            json!({"template": {"metadata": {"annotations": {}, "managedFields": managed_fields}}});
         let bare = json!({"metadata": {"annotations": note, "name": "j"}, "spec": spec});
-        let managed = json!({"metadata": {"annotations": note, "managedFields": managed_fields, "name": "j"}, "spec": spec});
+        let managed = json!({
+            "metadata": {"annotations": note, "managedFields": managed_fields, "name": "j"},
+            "spec": spec,
+        });
         for sent in [&managed, &bare] {
             let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
-            assert_eq!(events(&line).next::<Value>(decode_full).await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
+            assert_eq!(
+                events(&line).next::<Value>(decode_full).await.unwrap(),
+                Some(Event::Put(bare.clone())),
+                "{line}"
+            );
         }
     }
 
     #[tokio::test]
     async fn fails_on_error_and_malformed_events() {
-        for text in [r#"{"type":"ERROR","object":{"code":410}}"#, r#"{"kind":"Status","code":410}"#] {
-            assert!(matches!(events(text).next::<Value>(decode_full).await, Err(Error::Api(status)) if status.code == 410), "{text}");
+        for text in [r#"{"type":"ERROR","object":{"code":410}}"#, r#"{"kind":"Status","code":410}"#]
+        {
+            assert!(
+                matches!(
+                    events(text).next::<Value>(decode_full).await,
+                    Err(Error::Api(status)) if status.code == 410
+                ),
+                "{text}"
+            );
         }
-        for text in ["{\"type\":\"NEW\",\"object\":{}}\n", "{\"type\":\"ADDED\",\"object\":{\n", "{}\n"] {
-            assert!(matches!(events(text).next::<Value>(decode_full).await, Err(Error::SerdeError(_))), "{text}");
+        for text in
+            ["{\"type\":\"NEW\",\"object\":{}}\n", "{\"type\":\"ADDED\",\"object\":{\n", "{}\n"]
+        {
+            assert!(
+                matches!(events(text).next::<Value>(decode_full).await, Err(Error::SerdeError(_))),
+                "{text}"
+            );
         }
     }
 }

@@ -2,16 +2,18 @@
 //! server's state.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::*;
 use crate::fake_server::{FakeServer, Fault};
-use tokio::time::sleep;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -83,7 +85,8 @@ fn server_snapshot(server: &FakeServer) -> Snapshot {
 
 async fn run(steps: Vec<Step>) {
     let server = FakeServer::default();
-    let (mut informer, cache) = Informer::<ConfigMap>::new(Api::all(server.client()), ListParams::default());
+    let (mut informer, cache) =
+        Informer::<ConfigMap>::new(Api::all(server.client()), ListParams::default());
     let replayed = Arc::new(Mutex::new(Snapshot::new()));
     informer.add_index("uid", |object: &ConfigMap| object.metadata.uid.iter().cloned().collect());
     informer.add_handler({
@@ -116,7 +119,11 @@ async fn run(steps: Vec<Step>) {
     sleep(Duration::from_secs(36_000)).await;
     assert!(!task.is_finished(), "a handler panicked");
     let expected = server_snapshot(&server);
-    let cached: Snapshot = cache.list().iter().map(|object| (object_key(&object.metadata), uid_and_version(object))).collect();
+    let cached: Snapshot = cache
+        .list()
+        .iter()
+        .map(|object| (object_key(&object.metadata), uid_and_version(object)))
+        .collect();
     assert_eq!(cached, expected);
     assert_eq!(*replayed.lock().unwrap(), expected);
     for (key, (uid, _)) in &expected {
@@ -128,7 +135,11 @@ async fn run(steps: Vec<Step>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 80, failure_persistence: None, ..ProptestConfig::default() })]
+    #![
+        proptest_config(
+            ProptestConfig { cases: 80, failure_persistence: None, ..ProptestConfig::default() }
+        )
+    ]
     #[test]
     fn cache_converges_to_server_state(steps in prop::collection::vec(step(), 1..40)) {
         tokio::runtime::Builder::new_current_thread()

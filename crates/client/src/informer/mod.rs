@@ -12,22 +12,16 @@ mod reflector;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
-use std::fmt::Debug;
-use std::sync::Arc;
-use std::time::Duration;
-
-use crate::Api;
-use kube::Resource;
-use kube::api::ListParams;
-use piecework_codec::Codec;
-use tokio::sync::SetOnce;
+use std::{convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
 
 pub use cache::{Cache, Delta, object_key};
 use decoding::Decoder;
+use kube::{Resource, api::ListParams};
+use piecework_codec::Codec;
 use reflector::{Reflector, Sink};
+use tokio::sync::SetOnce;
 
-use crate::backoff::RetryLimits;
+use crate::{Api, backoff::RetryLimits};
 
 /// Objects per page of a list.
 pub const LIST_PAGE_SIZE: u32 = 500;
@@ -43,7 +37,8 @@ pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(WATCH_TIMEOUT_SECON
 /// A watch that closes sooner than this without an event counts as a failure.
 pub const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
 /// Delays between failed lists and watches.
-pub const RECONNECT_BACKOFF: RetryLimits = RetryLimits { base: Duration::from_millis(50), cap: Duration::from_secs(30) };
+pub const RECONNECT_BACKOFF: RetryLimits =
+    RetryLimits { base: Duration::from_millis(50), cap: Duration::from_secs(30) };
 
 type Handler<K> = Box<dyn FnMut(&Delta<K>) + Send>;
 type BatchHandler<K> = Box<dyn FnMut(&[Delta<K>]) + Send>;
@@ -120,7 +115,11 @@ where
 
     /// Adds an index for [`Cache::by_index`]. An object is indexed under every value that
     /// `function` returns.
-    pub fn add_index(&mut self, name: impl Into<String>, function: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
+    pub fn add_index(
+        &mut self,
+        name: impl Into<String>,
+        function: impl Fn(&K) -> Vec<String> + Send + Sync + 'static,
+    ) {
         self.cache.add_index(name.into(), Box::new(function));
     }
 

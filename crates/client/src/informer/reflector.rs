@@ -5,12 +5,18 @@
 use std::convert::Infallible;
 
 use futures::future::BoxFuture;
-use kube::Error;
-use kube::api::{ListParams, WatchParams};
+use kube::{
+    Error,
+    api::{ListParams, WatchParams},
+};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::events::{Event, Events};
-use super::{LIST_PAGE_SIZE, LIST_TIMEOUT, RECONNECT_BACKOFF, MIN_WATCH_DURATION, WATCH_TIMEOUT_SECONDS, WATCH_IDLE_TIMEOUT, WATCH_START_TIMEOUT, object_key};
+use super::{
+    LIST_PAGE_SIZE, LIST_TIMEOUT, MIN_WATCH_DURATION, RECONNECT_BACKOFF, WATCH_IDLE_TIMEOUT,
+    WATCH_START_TIMEOUT, WATCH_TIMEOUT_SECONDS,
+    events::{Event, Events},
+    object_key,
+};
 use crate::{api::raw::RawApi, backoff::Backoff, patch::is_expired};
 
 /// The typed half of an informer. A call that fails to decode its input has no effect.
@@ -49,7 +55,11 @@ enum WatchExit {
 impl Reflector {
     /// Returns a future that keeps `sink` up to date until it is dropped.
     #[inline(never)]
-    pub(super) fn start(api: RawApi, selectors: ListParams, sink: Box<dyn Sink>) -> BoxFuture<'static, Infallible> {
+    pub(super) fn start(
+        api: RawApi,
+        selectors: ListParams,
+        sink: Box<dyn Sink>,
+    ) -> BoxFuture<'static, Infallible> {
         Box::pin(Reflector { api, selectors, sink, backoff: Backoff::new(RECONNECT_BACKOFF) }.run())
     }
 
@@ -63,7 +73,12 @@ impl Reflector {
                 Err(reason) => {
                     self.sink.discard_staged();
                     let delay = self.backoff.fail();
-                    tracing::warn!(resource = self.api.request.url_path, reason, ?delay, "list failed");
+                    tracing::warn!(
+                        resource = self.api.request.url_path,
+                        reason,
+                        ?delay,
+                        "list failed"
+                    );
                     sleep(delay).await;
                 }
             }
@@ -83,7 +98,8 @@ impl Reflector {
         })
     }
 
-    // `&mut self` although nothing changes: handlers are Send but not Sync, so a shared borrow could not be held over an await.
+    // `&mut self` although nothing changes: handlers are Send but not Sync, so a shared borrow
+    // could not be held over an await.
     async fn list_pages(&mut self, limit: Option<u32>) -> Result<String, PageError> {
         let mut parameters = ListParams {
             label_selector: self.selectors.label_selector.clone(),
@@ -100,7 +116,9 @@ impl Reflector {
                 Err(_) => return Err(PageError::Failed("request timed out".to_owned())),
             };
             for text in page.items.into_iter().flatten() {
-                self.sink.stage(text.get()).map_err(|error| PageError::Failed(error.to_string()))?;
+                self.sink
+                    .stage(text.get())
+                    .map_err(|error| PageError::Failed(error.to_string()))?;
             }
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => parameters.continue_token = Some(token),
@@ -141,7 +159,13 @@ impl Reflector {
                 }
                 WatchExit::Undecodable(reason) => {
                     let delay = self.backoff.fail();
-                    tracing::error!(resource, version, reason, ?delay, "failed to decode a watch event; relisting");
+                    tracing::error!(
+                        resource,
+                        version,
+                        reason,
+                        ?delay,
+                        "failed to decode a watch event; relisting"
+                    );
                     return sleep(delay).await;
                 }
             }
@@ -165,11 +189,17 @@ impl Reflector {
         };
         let mut has_events = false;
         loop {
-            let event = match timeout(WATCH_IDLE_TIMEOUT, events.next(|text| self.sink.put(text))).await {
+            let event = match timeout(WATCH_IDLE_TIMEOUT, events.next(|text| self.sink.put(text)))
+                .await
+            {
                 Ok(Ok(Some(event))) => event,
                 Ok(Err(error)) => return classify_error(&error),
-                Ok(Ok(None)) if has_events || start.elapsed() >= MIN_WATCH_DURATION => return WatchExit::Closed,
-                Ok(Ok(None)) => return WatchExit::Failed("the server closed the watch immediately".to_owned()),
+                Ok(Ok(None)) if has_events || start.elapsed() >= MIN_WATCH_DURATION => {
+                    return WatchExit::Closed;
+                }
+                Ok(Ok(None)) => {
+                    return WatchExit::Failed("the server closed the watch immediately".to_owned());
+                }
                 Err(_) => return WatchExit::Failed("idle timeout".to_owned()),
             };
             has_events = true;

@@ -6,14 +6,18 @@ use std::sync::{Arc, Mutex};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 
 use super::*;
-use crate::fake_server::{RecordedRequest, FakeServer, Fault};
-use tokio::time::Instant;
+use crate::fake_server::{FakeServer, Fault, RecordedRequest};
 
 fn pod(name: &str, uid: &str, node: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "ns", "uid": uid}, "spec": {"nodeName": node, "containers": []}})
+    json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": name, "namespace": "ns", "uid": uid},
+        "spec": {"nodeName": node, "containers": []},
+    })
 }
 
 fn node_of(pod: &Pod) -> Vec<String> {
@@ -22,7 +26,8 @@ fn node_of(pod: &Pod) -> Vec<String> {
 }
 
 fn describe(delta: &Delta<Pod>) -> String {
-    let text = |pod: &Pod| format!("{}@{}", pod.metadata.name.as_deref().unwrap(), node_of(pod).join(""));
+    let text =
+        |pod: &Pod| format!("{}@{}", pod.metadata.name.as_deref().unwrap(), node_of(pod).join(""));
     match delta {
         Delta::Added(new) => format!("+{}", text(new)),
         Delta::Updated { old, new } => format!("{}>{}", text(old), text(new)),
@@ -53,7 +58,9 @@ impl Fixture {
                         assert_eq!(cached.unwrap().metadata.uid, new.metadata.uid);
                     }
                     Delta::Deleted(old) => {
-                        assert!(cached.is_none_or(|cached| cached.metadata.uid != old.metadata.uid));
+                        assert!(
+                            cached.is_none_or(|cached| cached.metadata.uid != old.metadata.uid)
+                        );
                     }
                 }
                 sender.send(describe(delta)).unwrap();
@@ -129,7 +136,8 @@ async fn lists_then_watches() {
 async fn unknown_index_panics() {
     let fixture = Fixture::with_two_pods().await;
     let cache = fixture.cache.clone();
-    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| cache.by_index("job", "x")));
+    let result =
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| cache.by_index("job", "x")));
     assert!(result.is_err());
 }
 
@@ -287,8 +295,13 @@ async fn paginates_long_lists() {
         let fixture = Fixture::start(server);
         fixture.cache.synced().await;
         assert_eq!(fixture.cache.len() as u32, LIST_PAGE_SIZE * 2 + 1);
-        let lists: Vec<String> =
-            fixture.server.requests().into_iter().map(|request| request.query).filter(|query| !query.contains("watch")).collect();
+        let lists: Vec<String> = fixture
+            .server
+            .requests()
+            .into_iter()
+            .map(|request| request.query)
+            .filter(|query| !query.contains("watch"))
+            .collect();
         // Either three pages, or one page, an expired page and an unpaged list.
         assert_eq!(lists.len(), 3, "{lists:?}");
         assert_eq!(lists[2].contains("limit="), !tokens_expire, "{lists:?}");
@@ -349,14 +362,17 @@ async fn handlers_run_in_registration_order() {
     let server = FakeServer::default();
     server.put("pods", pod("a", "ua", "n"));
     server.put("pods", pod("b", "ub", "n"));
-    let (mut informer, cache) = Informer::<Pod>::new(Api::all(server.client()), ListParams::default());
+    let (mut informer, cache) =
+        Informer::<Pod>::new(Api::all(server.client()), ListParams::default());
     let calls = Arc::new(Mutex::new(Vec::new()));
     for handler in [1, 2] {
         let calls = Arc::clone(&calls);
         informer.add_handler(move |delta| calls.lock().unwrap().push((handler, describe(delta))));
     }
     let all = Arc::clone(&calls);
-    informer.add_batch_handler(move |deltas| all.lock().unwrap().push((3, deltas.iter().map(describe).collect())));
+    informer.add_batch_handler(move |deltas| {
+        all.lock().unwrap().push((3, deltas.iter().map(describe).collect()))
+    });
     let task = tokio::spawn(informer.run());
     cache.synced().await;
     let expected = [(1, "+a@n"), (2, "+a@n"), (1, "+b@n"), (2, "+b@n"), (3, "+a@n+b@n")];

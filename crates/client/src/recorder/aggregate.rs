@@ -47,8 +47,15 @@ impl Aggregator {
     /// Returns the key of the Event to write, and prefixes the note's message if it is aggregated.
     pub(super) fn combine(&mut self, note: &mut EventNote, now: Timestamp) -> EventKey {
         let (key, group) = (EventKey::for_note(note), EventKey::for_group(note));
-        let recent = |last: &Timestamp| now.duration_since(*last) <= SignedDuration::from_secs(SIMILAR_EVENT_SECONDS);
-        let mut messages = self.groups.get(group).filter(|(last, _)| recent(last)).map(|(_, messages)| messages).unwrap_or_default();
+        let recent = |last: &Timestamp| {
+            now.duration_since(*last) <= SignedDuration::from_secs(SIMILAR_EVENT_SECONDS)
+        };
+        let mut messages = self
+            .groups
+            .get(group)
+            .filter(|(last, _)| recent(last))
+            .map(|(_, messages)| messages)
+            .unwrap_or_default();
         let is_separate = messages.admit(key);
         self.groups.insert(group, now, messages);
         if is_separate {
@@ -66,8 +73,7 @@ mod tests {
 
     use k8s_openapi::api::core::v1::ObjectReference;
 
-    use super::super::EventType;
-    use super::*;
+    use super::{super::EventType, *};
 
     fn timestamp(seconds: i64) -> Timestamp {
         Timestamp::from_second(1_800_000_000 + seconds).unwrap()
@@ -86,15 +92,23 @@ mod tests {
             let identity = aggregator.combine(&mut note, timestamp(seconds));
             (identity, note.message)
         };
-        let first: BTreeSet<EventKey> = (0..9).map(|number| record("a", "R", number, 0).0).collect();
+        let first: BTreeSet<EventKey> =
+            (0..9).map(|number| record("a", "R", number, 0).0).collect();
         assert_eq!(first.len(), 9);
         let (tenth, message) = record("a", "R", 9, 1);
         assert_eq!(message, "(combined from similar events): Created pod: p-9");
         assert_eq!(record("a", "R", 10, 2).0, tenth);
         // Known messages, other reasons and other objects are not aggregated.
         assert_eq!(record("a", "R", 3, 3).1, "Created pod: p-3");
-        assert!(!record("a", "S", 11, 3).1.starts_with('(') && !record("b", "R", 11, 3).1.starts_with('('));
+        assert!(
+            !record("a", "S", 11, 3).1.starts_with('(')
+                && !record("b", "R", 11, 3).1.starts_with('(')
+        );
         assert_eq!(record("a", "R", 12, 3 + SIMILAR_EVENT_SECONDS).0, tenth);
-        assert_eq!(record("a", "R", 13, 4 + 2 * SIMILAR_EVENT_SECONDS).1, "Created pod: p-13", "the count should reset when idle");
+        assert_eq!(
+            record("a", "R", 13, 4 + 2 * SIMILAR_EVENT_SECONDS).1,
+            "Created pod: p-13",
+            "the count should reset when idle"
+        );
     }
 }

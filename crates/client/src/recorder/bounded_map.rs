@@ -64,15 +64,23 @@ impl<V: Copy, const LIMIT: usize> BoundedMap<V, LIMIT> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::{EventNote, EventType};
-    use super::*;
+    use super::{
+        super::{EventNote, EventType},
+        *,
+    };
 
     #[test]
     fn evicts_earliest_entry() {
-        let note =
-            |text: &str| EventNote { object: Default::default(), event_type: EventType::Normal, reason: "R".into(), message: text.into() };
+        let note = |text: &str| EventNote {
+            object: Default::default(),
+            event_type: EventType::Normal,
+            reason: "R".into(),
+            message: text.into(),
+        };
         let [a, b, c] = ["a", "b", "c"].map(|text| EventKey::for_note(&note(text)));
-        let values = |map: &BoundedMap<i64, 2>| [a, b, c].map(|identity| map.get(identity).map(|(_, value)| value));
+        let values = |map: &BoundedMap<i64, 2>| {
+            [a, b, c].map(|identity| map.get(identity).map(|(_, value)| value))
+        };
         let mut map = BoundedMap::default();
         for (identity, second) in [(a, 1), (b, 2), (a, 3), (c, 4), (c, 5)] {
             map.insert(identity, Timestamp::from_second(second).unwrap(), second);

@@ -14,7 +14,12 @@ pub(super) struct EventKey(u64);
 impl EventKey {
     pub(super) fn for_note(note: &EventNote) -> Self {
         let mut hash = object_hash(&note.object);
-        for text in [note.object.field_path.as_deref(), Some(note.event_type.as_str()), Some(&note.reason), Some(&note.message)] {
+        for text in [
+            note.object.field_path.as_deref(),
+            Some(note.event_type.as_str()),
+            Some(&note.reason),
+            Some(&note.message),
+        ] {
             hash.add_text(text);
         }
         hash.finish()
@@ -43,7 +48,8 @@ pub(super) fn object_hash(object: &ObjectReference) -> Fnv {
     hash
 }
 
-/// The 128-bit FNV-1a hash: the same on every machine and in every build, unlike the standard library's.
+/// The 128-bit FNV-1a hash: the same on every machine and in every build, unlike the standard
+/// library's.
 pub(super) struct Fnv(pub(super) u128);
 
 impl Default for Fnv {
@@ -89,7 +95,10 @@ mod tests {
     #[test]
     fn the_hash_is_fnv_1a() {
         // Published 128-bit FNV-1a test vectors.
-        for (text, expected) in [("", 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d), ("a", 0xd228_cb69_6f1a_8caf_7891_2b70_4e4a_8964_u128)] {
+        for (text, expected) in [
+            ("", 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d),
+            ("a", 0xd228_cb69_6f1a_8caf_7891_2b70_4e4a_8964_u128),
+        ] {
             let mut hash = Fnv::default();
             hash.add(text.as_bytes());
             assert_eq!(hash.0, expected, "{text}");

@@ -11,23 +11,31 @@ mod rate_limit;
 mod tests;
 mod writer;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
+pub use aggregate::{MAX_EVENT_GROUPS, SIMILAR_EVENT_SECONDS, SIMILAR_EVENTS};
+pub use dedup::MAX_DEDUP_ENTRIES;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{EventSource, ObjectReference};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
-
-pub use aggregate::{SIMILAR_EVENT_SECONDS, SIMILAR_EVENTS, MAX_EVENT_GROUPS};
-pub use dedup::MAX_DEDUP_ENTRIES;
-pub use rate_limit::{EVENT_BURST, EVENTS_PER_SECOND, OBJECT_EVENT_BURST, OBJECT_EVENT_RESERVE, OBJECT_EVENT_SECONDS, MAX_RATE_LIMITED_OBJECTS};
+use rate_limit::RateLimiter;
+pub use rate_limit::{
+    EVENT_BURST, EVENTS_PER_SECOND, MAX_RATE_LIMITED_OBJECTS, OBJECT_EVENT_BURST,
+    OBJECT_EVENT_RESERVE, OBJECT_EVENT_SECONDS,
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+use writer::Writer;
 pub use writer::{EVENT_ATTEMPTS, EVENT_RETRY, EVENT_WRITE_TIMEOUT};
 
 use crate::clock::Clock;
-use rate_limit::RateLimiter;
-use writer::Writer;
 
 /// Capacity of the write queue. Further Events are dropped.
 pub const MAX_QUEUED_EVENTS: usize = 1024;
@@ -96,7 +104,11 @@ pub struct Recorder {
 
 impl std::fmt::Debug for Recorder {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Recorder").field("component", &self.component).field("dropped", &self.dropped()).finish()
+        formatter
+            .debug_struct("Recorder")
+            .field("component", &self.component)
+            .field("dropped", &self.dropped())
+            .finish()
     }
 }
 
@@ -109,8 +121,14 @@ impl Recorder {
     }
 
     /// Like [`Self::new`], but also sets the source host.
-    pub fn with_host(client: kube::Client, component: &str, host: &str, clock: Arc<dyn Clock>) -> Self {
-        let source = EventSource { component: Some(component.to_owned()), host: Some(host.to_owned()) };
+    pub fn with_host(
+        client: kube::Client,
+        component: &str,
+        host: &str,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let source =
+            EventSource { component: Some(component.to_owned()), host: Some(host.to_owned()) };
         Self::start(client, source, clock)
     }
 
@@ -128,10 +146,22 @@ impl Recorder {
     /// full.
     pub fn publish(&self, note: EventNote) {
         let now = self.clock.now();
-        let is_backlogged = note.event_type == EventType::Normal && self.items.capacity() <= MAX_QUEUED_EVENTS - MAX_QUEUED_NORMAL_EVENTS;
-        if is_backlogged || !self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(&note, now) {
+        let is_backlogged = note.event_type == EventType::Normal
+            && self.items.capacity() <= MAX_QUEUED_EVENTS - MAX_QUEUED_NORMAL_EVENTS;
+        if is_backlogged
+            || !self
+                .rate_limiter
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .try_acquire(&note, now)
+        {
             self.dropped.fetch_add(1, Ordering::Relaxed);
-            tracing::debug!(component = %self.component, reason = note.reason, message = note.message, "dropped an Event: rate limit exceeded");
+            tracing::debug!(
+                component = %self.component,
+                reason = note.reason,
+                message = note.message,
+                "dropped an Event: rate limit exceeded"
+            );
             return;
         }
         if let Err(error) = self.items.try_send(Item::Note(Box::new(note), now))
@@ -140,7 +170,13 @@ impl Recorder {
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
             // Log at powers of two to avoid flooding.
             if dropped.is_power_of_two() {
-                tracing::warn!(component = %self.component, dropped, reason = note.reason, message = note.message, "dropped an Event: the queue is full");
+                tracing::warn!(
+                    component = %self.component,
+                    dropped,
+                    reason = note.reason,
+                    message = note.message,
+                    "dropped an Event: the queue is full"
+                );
             }
         }
     }
@@ -165,9 +201,14 @@ impl Recorder {
     }
 }
 
-async fn run(mut inbox: mpsc::Receiver<Item>, mut writer: Writer, rate_limiter: Arc<Mutex<RateLimiter>>) {
+async fn run(
+    mut inbox: mpsc::Receiver<Item>,
+    mut writer: Writer,
+    rate_limiter: Arc<Mutex<RateLimiter>>,
+) {
     loop {
-        let idle_timeout = if writer.is_full() { FULL_RECORDER_IDLE_TIMEOUT } else { RECORDER_IDLE_TIMEOUT };
+        let idle_timeout =
+            if writer.is_full() { FULL_RECORDER_IDLE_TIMEOUT } else { RECORDER_IDLE_TIMEOUT };
         let item = match timeout(idle_timeout, inbox.recv()).await {
             Ok(item) => item,
             Err(_) => {

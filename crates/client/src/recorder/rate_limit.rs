@@ -16,7 +16,8 @@ pub const OBJECT_EVENT_RESERVE: i32 = 5;
 /// after many Pod creations.
 pub const OBJECT_WARNING_RESERVE: i32 = 2;
 /// Reasons that can occur many times for one object.
-const REPETITIVE_REASONS: [&str; 5] = ["SuccessfulCreate", "SuccessfulDelete", "FailedCreate", "FailedDelete", "SawCompletedJob"];
+const REPETITIVE_REASONS: [&str; 5] =
+    ["SuccessfulCreate", "SuccessfulDelete", "FailedCreate", "FailedDelete", "SawCompletedJob"];
 /// Refill interval of the per-object limit, in seconds.
 pub const OBJECT_EVENT_SECONDS: i64 = 300;
 /// Burst size of the per-recorder limit on Normal Events.
@@ -31,7 +32,13 @@ pub const MAX_RATE_LIMITED_OBJECTS: usize = 4096;
 ///
 /// Only `burst` of the bucket's `size` tokens may be used. An impossibly distant `full_at` means
 /// that the clock was set back, and resets the bucket.
-fn take_token(full_at: Option<Timestamp>, now: Timestamp, interval: SignedDuration, size: i32, burst: i32) -> Option<Timestamp> {
+fn take_token(
+    full_at: Option<Timestamp>,
+    now: Timestamp,
+    interval: SignedDuration,
+    size: i32,
+    burst: i32,
+) -> Option<Timestamp> {
     let plausible = full_at.filter(|time| time.duration_since(now) <= interval * size);
     let from = plausible.map_or(now, |time| time.max(now));
     let has_token = from.duration_since(now) <= interval * (burst - 1);
@@ -60,11 +67,16 @@ impl RateLimiter {
             EventType::Warning => OBJECT_WARNING_RESERVE,
         };
         let interval = SignedDuration::from_secs(OBJECT_EVENT_SECONDS);
-        let object_full_at = take_token(previous, now, interval, OBJECT_EVENT_BURST, OBJECT_EVENT_BURST - reserve);
+        let object_full_at =
+            take_token(previous, now, interval, OBJECT_EVENT_BURST, OBJECT_EVENT_BURST - reserve);
         let Some(object_full_at) = object_full_at else { return false };
         if note.event_type == EventType::Normal {
             let interval = SignedDuration::from_millis(1000 / EVENTS_PER_SECOND);
-            let Some(global_full_at) = take_token(self.global_full_at, now, interval, EVENT_BURST, EVENT_BURST) else { return false };
+            let Some(global_full_at) =
+                take_token(self.global_full_at, now, interval, EVENT_BURST, EVENT_BURST)
+            else {
+                return false;
+            };
             self.global_full_at = Some(global_full_at);
         }
         self.full_at.insert(object, object_full_at, ());
@@ -91,41 +103,64 @@ mod tests {
     #[test]
     fn object_limit_allows_burst_then_refills() {
         let mut limiter = RateLimiter::default();
-        let mut acquire = |name: &str, time: i64| limiter.try_acquire(&note(name, EventType::Warning), timestamp(time));
+        let mut acquire = |name: &str, time: i64| {
+            limiter.try_acquire(&note(name, EventType::Warning), timestamp(time))
+        };
         assert!((0..OBJECT_EVENT_BURST).all(|_| acquire("a", 0)));
         assert!(!acquire("a", 1000) && acquire("b", 1000), "objects should have separate limits");
         assert!(!acquire("a", OBJECT_EVENT_SECONDS * 1000 - 1));
-        assert!(acquire("a", OBJECT_EVENT_SECONDS * 1000) && !acquire("a", OBJECT_EVENT_SECONDS * 1000));
+        assert!(
+            acquire("a", OBJECT_EVENT_SECONDS * 1000) && !acquire("a", OBJECT_EVENT_SECONDS * 1000)
+        );
     }
 
     #[test]
     fn reserves_tokens_for_warnings_and_completion() {
         let mut limiter = RateLimiter::default();
-        let mut acquire = |reason: &str, kind| limiter.try_acquire(&EventNote { reason: reason.into(), ..note("a", kind) }, timestamp(0));
-        let repeated = [("SuccessfulCreate", EventType::Normal), ("FailedCreate", EventType::Warning)];
-        let written = repeated.map(|(reason, kind)| (0..100).filter(|_| acquire(reason, kind)).count() as i32);
-        assert_eq!(written, [OBJECT_EVENT_BURST - OBJECT_EVENT_RESERVE, OBJECT_EVENT_RESERVE - OBJECT_WARNING_RESERVE]);
+        let mut acquire = |reason: &str, kind| {
+            limiter
+                .try_acquire(&EventNote { reason: reason.into(), ..note("a", kind) }, timestamp(0))
+        };
+        let repeated =
+            [("SuccessfulCreate", EventType::Normal), ("FailedCreate", EventType::Warning)];
+        let written = repeated
+            .map(|(reason, kind)| (0..100).filter(|_| acquire(reason, kind)).count() as i32);
+        assert_eq!(
+            written,
+            [
+                OBJECT_EVENT_BURST - OBJECT_EVENT_RESERVE,
+                OBJECT_EVENT_RESERVE - OBJECT_WARNING_RESERVE
+            ]
+        );
         assert!(acquire("Completed", EventType::Normal));
     }
 
     #[test]
     fn global_limit_exempts_warnings() {
         let mut limiter = RateLimiter::default();
-        let mut acquire = |number: i32, kind: EventType, time: i64| limiter.try_acquire(&note(&format!("o{number}"), kind), timestamp(time));
+        let mut acquire = |number: i32, kind: EventType, time: i64| {
+            limiter.try_acquire(&note(&format!("o{number}"), kind), timestamp(time))
+        };
         assert!((0..EVENT_BURST).all(|number| acquire(number, EventType::Normal, 0)));
         assert!(!acquire(-1, EventType::Normal, 0) && acquire(-1, EventType::Warning, 0));
-        let second = (0..1000).filter(|number| acquire(10_000 + number, EventType::Normal, 1000)).count();
+        let second =
+            (0..1000).filter(|number| acquire(10_000 + number, EventType::Normal, 1000)).count();
         assert_eq!(second, EVENTS_PER_SECOND as usize);
     }
 
     #[test]
     fn recovers_when_clock_is_set_back() {
         let mut limiter = RateLimiter::default();
-        let mut acquire = |time: i64| limiter.try_acquire(&note("a", EventType::Normal), timestamp(time));
-        let (hour, empty) = (3600 * 1000, i64::from(OBJECT_EVENT_BURST) * OBJECT_EVENT_SECONDS * 1000);
+        let mut acquire =
+            |time: i64| limiter.try_acquire(&note("a", EventType::Normal), timestamp(time));
+        let (hour, empty) =
+            (3600 * 1000, i64::from(OBJECT_EVENT_BURST) * OBJECT_EVENT_SECONDS * 1000);
         assert!((0..OBJECT_EVENT_BURST).all(|_| acquire(3 * hour)) && !acquire(3 * hour));
         assert!(acquire(0), "set back by three hours");
-        assert!((1..OBJECT_EVENT_BURST).all(|_| acquire(0)) && !acquire(0), "the limit should apply again");
+        assert!(
+            (1..OBJECT_EVENT_BURST).all(|_| acquire(0)) && !acquire(0),
+            "the limit should apply again"
+        );
         assert!(acquire(empty));
     }
 }

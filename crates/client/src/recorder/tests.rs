@@ -49,8 +49,16 @@ fn note(name: &str, message: &str) -> EventNote {
 fn stored_events(server: &FakeServer) -> Vec<(String, i64, String)> {
     let events = server.objects("events");
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let mut rows: Vec<_> =
-        events.iter().map(|event| (text(&event["message"]), event["count"].as_i64().unwrap(), text(&event["lastTimestamp"]))).collect();
+    let mut rows: Vec<_> = events
+        .iter()
+        .map(|event| {
+            (
+                text(&event["message"]),
+                event["count"].as_i64().unwrap(),
+                text(&event["lastTimestamp"]),
+            )
+        })
+        .collect();
     rows.sort();
     rows
 }
@@ -71,12 +79,24 @@ async fn writes_a_complete_event() {
     assert_eq!(
         event,
         json!({
-            "apiVersion": "v1", "kind": "Event",
+            "apiVersion": "v1",
+            "kind": "Event",
             "metadata": {"name": null, "namespace": "ns", "resourceVersion": "1"},
-            "involvedObject": {"apiVersion": "batch/v1", "kind": "Job", "namespace": "ns", "name": "pi", "uid": "uid-pi"},
-            "reason": "FailedCreate", "message": "quota exceeded", "type": "Warning",
-            "source": {"component": "job-controller"}, "reportingComponent": "job-controller",
-            "count": 1, "firstTimestamp": "2026-11-23T10:00:00Z", "lastTimestamp": "2026-11-23T10:00:00Z",
+            "involvedObject": {
+                "apiVersion": "batch/v1",
+                "kind": "Job",
+                "namespace": "ns",
+                "name": "pi",
+                "uid": "uid-pi",
+            },
+            "reason": "FailedCreate",
+            "message": "quota exceeded",
+            "type": "Warning",
+            "source": {"component": "job-controller"},
+            "reportingComponent": "job-controller",
+            "count": 1,
+            "firstTimestamp": "2026-11-23T10:00:00Z",
+            "lastTimestamp": "2026-11-23T10:00:00Z",
         })
     );
 }
@@ -94,15 +114,25 @@ async fn deduplicates_only_identical_events() {
     recorder.publish(note("e", "same"));
     recorder.publish(EventNote { event_type: EventType::Normal, ..note("pi", "same") });
     recorder.flush().await;
-    let row = |message: &str, count, second: u8| (message.to_owned(), count, format!("2026-11-23T10:00:0{second}Z"));
-    assert_eq!(stored_events(&server), [row("other", 1, 1), row("same", 1, 4), row("same", 1, 4), row("same", 3, 3)]);
+    let row = |message: &str, count, second: u8| {
+        (message.to_owned(), count, format!("2026-11-23T10:00:0{second}Z"))
+    };
+    assert_eq!(
+        stored_events(&server),
+        [row("other", 1, 1), row("same", 1, 4), row("same", 1, 4), row("same", 3, 3)]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn full_recorder_shrinks_sooner() {
-    let (soon, late) = (FULL_RECORDER_IDLE_TIMEOUT + Duration::from_secs(1), RECORDER_IDLE_TIMEOUT + Duration::from_secs(1));
+    let (soon, late) = (
+        FULL_RECORDER_IDLE_TIMEOUT + Duration::from_secs(1),
+        RECORDER_IDLE_TIMEOUT + Duration::from_secs(1),
+    );
     let few = 2 * IDLE_CACHE_ENTRIES;
-    for (events, idle, is_deduplicated) in [(few, soon, true), (few, late, false), (MAX_DEDUP_ENTRIES, soon, false)] {
+    for (events, idle, is_deduplicated) in
+        [(few, soon, true), (few, late, false), (MAX_DEDUP_ENTRIES, soon, false)]
+    {
         let (server, clock) = (FakeServer::default(), ManualClock::new());
         let recorder = Recorder::new(server.client(), "c", clock.clone());
         for number in 0..events {
@@ -117,7 +147,11 @@ async fn full_recorder_shrinks_sooner() {
             recorder.publish(note(&number.to_string(), "m"));
         }
         recorder.flush().await;
-        assert_eq!(server.objects("events").len(), events + usize::from(!is_deduplicated), "{events} Events, {idle:?}");
+        assert_eq!(
+            server.objects("events").len(),
+            events + usize::from(!is_deduplicated),
+            "{events} Events, {idle:?}"
+        );
     }
 }
 
@@ -166,8 +200,12 @@ async fn failures_are_retried_or_counted() {
         recorder.publish(note("pi", "m"));
         recorder.publish(note("pi", "m"));
         recorder.flush().await;
-        let found: Vec<(String, i64)> = stored_events(&server).into_iter().map(|(message, count, _)| (message, count)).collect();
-        let expected: Vec<(String, i64)> = expected.iter().map(|(message, count)| ((*message).to_owned(), *count)).collect();
+        let found: Vec<(String, i64)> = stored_events(&server)
+            .into_iter()
+            .map(|(message, count, _)| (message, count))
+            .collect();
+        let expected: Vec<(String, i64)> =
+            expected.iter().map(|(message, count)| ((*message).to_owned(), *count)).collect();
         assert_eq!(found, expected, "{verb} {faults:?}");
         assert_eq!(recorder.dropped(), dropped, "{verb} {faults:?}");
     }
@@ -194,11 +232,17 @@ async fn reserves_queue_capacity_for_warnings() {
         let recorder = Recorder::new(server.client(), "c", clock.clone());
         for number in 0..=MAX_QUEUED_EVENTS {
             clock.advance(seconds_between);
-            recorder.publish(EventNote { event_type: EventType::Normal, ..note(&number.to_string(), "m") });
+            recorder.publish(EventNote {
+                event_type: EventType::Normal,
+                ..note(&number.to_string(), "m")
+            });
         }
         recorder.publish(note("pi", "important"));
         recorder.flush().await;
-        assert!(stored_events(&server).iter().any(|(message, ..)| message == "important"), "{seconds_between}");
+        assert!(
+            stored_events(&server).iter().any(|(message, ..)| message == "important"),
+            "{seconds_between}"
+        );
     }
 }
 
@@ -251,7 +295,9 @@ async fn drains_queue_after_drop() {
 
 #[tokio::test(start_paused = true)]
 async fn finish_times_out_on_unresponsive_server() {
-    for (responds, seconds, written) in [(false, SHUTDOWN_FLUSH_TIMEOUT.as_secs(), 0), (true, 0, 20)] {
+    for (responds, seconds, written) in
+        [(false, SHUTDOWN_FLUSH_TIMEOUT.as_secs(), 0), (true, 0, 20)]
+    {
         let server = FakeServer::default();
         let recorder = Recorder::new(server.client(), "kubelet", ManualClock::new());
         for number in 0..20 {

@@ -1,28 +1,39 @@
 //! Writes Events with bounded retries: a create for a new Event, and a patch for a repeat.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
-use crate::Api;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Event, EventSource};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::{
+    api::core::v1::{Event, EventSource},
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+};
 use kube::{Client, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::aggregate::Aggregator;
-use super::dedup::{DedupCache, EventKey, StoredEvent, object_hash};
-use super::{EventNote, MESSAGE_LIMIT};
-use crate::backoff::RetryLimits;
-use crate::metadata_only;
-use crate::patch::{Patch, is_already_exists, is_not_found, is_transient};
+use super::{
+    EventNote, MESSAGE_LIMIT,
+    aggregate::Aggregator,
+    dedup::{DedupCache, EventKey, StoredEvent, object_hash},
+};
+use crate::{
+    Api,
+    backoff::RetryLimits,
+    metadata_only,
+    patch::{Patch, is_already_exists, is_not_found, is_transient},
+};
 
 /// Write attempts before an Event is dropped.
 pub const EVENT_ATTEMPTS: u32 = 5;
 /// Backoff between attempts.
-pub const EVENT_RETRY: RetryLimits = RetryLimits { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
+pub const EVENT_RETRY: RetryLimits =
+    RetryLimits { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
 /// Timeout for one attempt.
 pub const EVENT_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The namespace for Events of cluster-scoped objects, as upstream.
@@ -46,7 +57,15 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(client: Client, source: EventSource, dropped: Arc<AtomicU64>) -> Self {
-        Writer { client, source, dropped, failed_writes: 0, dedup: DedupCache::default(), aggregator: Aggregator::default(), last_name_micros: 0 }
+        Writer {
+            client,
+            source,
+            dropped,
+            failed_writes: 0,
+            dedup: DedupCache::default(),
+            aggregator: Aggregator::default(),
+            last_name_micros: 0,
+        }
     }
 
     /// Returns `true` if the deduplication cache is at capacity.
@@ -69,10 +88,14 @@ impl Writer {
         let key = self.aggregator.combine(&mut note, now);
         truncate(&mut note.message, MESSAGE_LIMIT);
         // Reuse the name on retries, so that a lost response does not cause a duplicate.
-        let microsecond = u64::try_from(now.as_microsecond()).unwrap_or(0).max(self.last_name_micros + 1);
+        let microsecond =
+            u64::try_from(now.as_microsecond()).unwrap_or(0).max(self.last_name_micros + 1);
         self.last_name_micros = microsecond;
         for attempt in 0..EVENT_ATTEMPTS {
-            let request = timeout(EVENT_WRITE_TIMEOUT, self.try_write(&note, key, microsecond, now, attempt > 0));
+            let request = timeout(
+                EVENT_WRITE_TIMEOUT,
+                self.try_write(&note, key, microsecond, now, attempt > 0),
+            );
             let reason = match request.await {
                 Ok(Ok(stored)) => return self.dedup.insert(key, now, stored),
                 Ok(Err(error)) if !is_transient(&error) => {
@@ -114,11 +137,21 @@ impl Writer {
         is_retry: bool,
     ) -> Result<StoredEvent, Error> {
         let namespace = note.object.namespace.as_deref().filter(|namespace| !namespace.is_empty());
-        let api: Api<Event> = Api::namespaced(self.client.clone(), namespace.unwrap_or(CLUSTER_SCOPED_NAMESPACE));
+        let api: Api<Event> =
+            Api::namespaced(self.client.clone(), namespace.unwrap_or(CLUSTER_SCOPED_NAMESPACE));
         if let Some((_, existing)) = self.dedup.get(key) {
             let count = existing.count.saturating_add(1);
-            let repeat = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(now), "message": note.message }));
-            match metadata_only::patch(&api, &self.event_name(note, existing.microsecond), self.component(), &repeat).await {
+            let repeat = Patch::Merge(
+                json!({ "count": count, "lastTimestamp": Time(now), "message": note.message }),
+            );
+            match metadata_only::patch(
+                &api,
+                &self.event_name(note, existing.microsecond),
+                self.component(),
+                &repeat,
+            )
+            .await
+            {
                 Ok(_) => {
                     return Ok(StoredEvent { count, ..existing });
                 }
@@ -127,7 +160,12 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         }
-        let event = self.build_event(note, &self.event_name(note, microsecond), api_namespace(namespace), now);
+        let event = self.build_event(
+            note,
+            &self.event_name(note, microsecond),
+            api_namespace(namespace),
+            now,
+        );
         let stored = StoredEvent { microsecond, count: 1 };
         match metadata_only::create(&api, self.component(), &event).await {
             Ok(_) => Ok(stored),
@@ -139,7 +177,11 @@ impl Writer {
 
     fn build_event(&self, note: &EventNote, name: &str, namespace: &str, now: Timestamp) -> Event {
         Event {
-            metadata: ObjectMeta { name: Some(name.to_owned()), namespace: Some(namespace.to_owned()), ..ObjectMeta::default() },
+            metadata: ObjectMeta {
+                name: Some(name.to_owned()),
+                namespace: Some(namespace.to_owned()),
+                ..ObjectMeta::default()
+            },
             involved_object: note.object.clone(),
             reason: Some(note.reason.clone()),
             message: Some(note.message.clone()),

@@ -3,17 +3,15 @@
 //!
 //! The decisions are made by `piecework_reconcile::bootstrap_tokens`.
 
-use crate::{
-    Tasks,
-    informers::Informers,
-    worker::{Requeue, CONFLICT_RETRY, run_worker},
-    writes::{self, FIELD_MANAGER},
-};
+use std::sync::Arc;
+
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::{Client, api::PropagationPolicy};
-use piecework_api::bootstrap_token::{CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, NAMESPACE, SECRET_PREFIX};
-use piecework_client::Api;
+use piecework_api::bootstrap_token::{
+    CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, NAMESPACE, SECRET_PREFIX,
+};
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta},
     patch::{Patch, is_conflict, is_not_found, patch},
@@ -21,12 +19,23 @@ use piecework_client::{
 };
 use piecework_reconcile::bootstrap_tokens::reconcile;
 use serde_json::json;
-use std::sync::Arc;
+
+use crate::{
+    Tasks,
+    informers::Informers,
+    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    writes::{self, FIELD_MANAGER},
+};
 
 /// The index of bootstrap token Secrets, keyed by their common namespace.
 const TOKENS: &str = "tokens";
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    tasks: &mut Tasks,
+) {
     // Use a single key, because all tokens sign the same ConfigMap.
     let queue: Workqueue<()> = Workqueue::new(CONFLICT_RETRY);
     tasks.requeue_on_clock_jump(&queue);
@@ -74,12 +83,14 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 
 fn is_token(secret: &Secret) -> bool {
     let metadata = &secret.metadata;
-    metadata.namespace.as_deref() == Some(NAMESPACE) && metadata.name.as_deref().is_some_and(|name| name.starts_with(SECRET_PREFIX))
+    metadata.namespace.as_deref() == Some(NAMESPACE)
+        && metadata.name.as_deref().is_some_and(|name| name.starts_with(SECRET_PREFIX))
 }
 
 /// Returns `true` for the ConfigMap that joining nodes use for discovery.
 fn is_cluster_info(map: &ConfigMap) -> bool {
-    map.metadata.name.as_deref() == Some(CLUSTER_INFO) && map.metadata.namespace.as_deref() == Some(CLUSTER_INFO_NAMESPACE)
+    map.metadata.name.as_deref() == Some(CLUSTER_INFO)
+        && map.metadata.namespace.as_deref() == Some(CLUSTER_INFO_NAMESPACE)
 }
 
 struct BootstrapTokenController {
@@ -100,7 +111,10 @@ impl BootstrapTokenController {
         }
         if let Some(info) = info.filter(|_| !plan.entries.is_empty()) {
             let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), CLUSTER_INFO_NAMESPACE);
-            let document = json!({"metadata": {"resourceVersion": info.metadata.resource_version}, "data": plan.entries});
+            let document = json!({
+                "metadata": {"resourceVersion": info.metadata.resource_version},
+                "data": plan.entries,
+            });
             match patch(&api, CLUSTER_INFO, FIELD_MANAGER, &Patch::Merge(document)).await {
                 Ok(_) => {}
                 // The conflicting change triggers another sync.

@@ -2,16 +2,18 @@
 //!
 //! Stages run in order and stop at the first failure, except that `DeleteHistory` is best effort.
 
-use super::write_cache::WriteCache;
-use crate::{
-    limits::CRON_HISTORY_FAILURES,
-    metrics::Metrics,
-    writes::{self, WriteOutcome, is_namespace_terminating, post_params, error_message},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
+
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use kube::{Client, Error, api::PropagationPolicy};
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     owner::object_reference,
     patch::{is_already_exists, is_transient},
     recorder::{EventNote, EventType, Recorder},
@@ -20,12 +22,12 @@ use piecework_reconcile::{
     cron::{Event, Plan, Stage, Start, child},
     ownership::{self, ObjectRef},
 };
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
+
+use super::write_cache::WriteCache;
+use crate::{
+    limits::CRON_HISTORY_FAILURES,
+    metrics::Metrics,
+    writes::{self, WriteOutcome, error_message, is_namespace_terminating, post_params},
 };
 
 /// Executes CronJob plans and publishes their Events.
@@ -48,7 +50,12 @@ struct PlanRun<'a> {
 
 impl Applier {
     /// Creates an applier that records its writes in `write_cache`.
-    pub fn new(client: Client, recorder: Recorder, write_cache: WriteCache, metrics: Arc<Metrics>) -> Self {
+    pub fn new(
+        client: Client,
+        recorder: Recorder,
+        write_cache: WriteCache,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         Applier { client, recorder, write_cache, metrics, failed_deletions: AtomicUsize::new(0) }
     }
 
@@ -64,8 +71,17 @@ impl Applier {
     /// # Errors
     /// Fails if the request does, for example because the CronJob has changed since it was read.
     pub async fn replace_status(&self, cron_job: &CronJob) -> Result<CronJob, Error> {
-        let api: Api<CronJob> = Api::namespaced(self.client.clone(), cron_job.metadata.namespace.as_deref().unwrap_or_default());
-        let stored = api.replace_status(cron_job.metadata.name.as_deref().unwrap_or_default(), &post_params(), cron_job).await?;
+        let api: Api<CronJob> = Api::namespaced(
+            self.client.clone(),
+            cron_job.metadata.namespace.as_deref().unwrap_or_default(),
+        );
+        let stored = api
+            .replace_status(
+                cron_job.metadata.name.as_deref().unwrap_or_default(),
+                &post_params(),
+                cron_job,
+            )
+            .await?;
         self.write_cache.record(&stored.metadata);
         Ok(stored)
     }
@@ -78,9 +94,16 @@ impl Applier {
     /// Fails if any other stage fails.
     pub async fn apply(&self, cron_job: &CronJob, plan: Plan) -> Result<bool, Error> {
         let namespace = cron_job.metadata.namespace.as_deref().unwrap_or_default();
-        let mut run = PlanRun { applier: self, cron_job: cron_job.clone(), jobs: Api::namespaced(self.client.clone(), namespace) };
+        let mut run = PlanRun {
+            applier: self,
+            cron_job: cron_job.clone(),
+            jobs: Api::namespaced(self.client.clone(), namespace),
+        };
         let uid = ownership::uid(&cron_job.metadata);
-        let should_publish = |event: &Event| !event.is_about_one_run() || self.write_cache.record_event(uid, event.reason, &event.message);
+        let should_publish = |event: &Event| {
+            !event.is_about_one_run()
+                || self.write_cache.record_event(uid, event.reason, &event.message)
+        };
         plan.events.into_iter().filter(should_publish).for_each(|event| run.publish_event(event));
         let mut needs_history_retry = false;
         for stage in plan.stages {
@@ -131,10 +154,16 @@ impl PlanRun<'_> {
 
     async fn delete(&self, job: &ObjectRef) -> Result<(), Error> {
         match writes::delete(&self.jobs, job, PropagationPolicy::Background).await {
-            Ok(WriteOutcome::Applied) => self.publish_event(Event::normal("SuccessfulDelete", format!("Deleted job {}", job.name))),
+            Ok(WriteOutcome::Applied) => self.publish_event(Event::normal(
+                "SuccessfulDelete",
+                format!("Deleted job {}", job.name),
+            )),
             Ok(WriteOutcome::AlreadyDeleted) => {}
             Err(error) => {
-                self.publish_event(Event::warning("FailedDelete", format!("Deleted job: {}", error_message(&error))));
+                self.publish_event(Event::warning(
+                    "FailedDelete",
+                    format!("Deleted job: {}", error_message(&error)),
+                ));
                 return Err(error);
             }
         }
@@ -144,7 +173,12 @@ impl PlanRun<'_> {
     /// Deletes old Jobs and returns `true` if all deletions succeeded.
     async fn delete_history(&self, mut jobs: Vec<ObjectRef>) -> bool {
         // Rotate after failures, so that undeletable Jobs do not block the others.
-        let first = self.applier.failed_deletions.load(Ordering::Relaxed).checked_rem(jobs.len()).unwrap_or(0);
+        let first = self
+            .applier
+            .failed_deletions
+            .load(Ordering::Relaxed)
+            .checked_rem(jobs.len())
+            .unwrap_or(0);
         jobs.rotate_left(first);
         let mut failures = 0;
         for job in jobs {
@@ -166,10 +200,15 @@ impl PlanRun<'_> {
         self.applier.write_cache.set_unconfirmed_job(&uid, Some(name.clone()));
         let job = match self.jobs.create(&post_params(), &start.job).await {
             Ok(job) => {
-                self.publish_event(Event::normal("SuccessfulCreate", format!("Created job {name}")));
+                self.publish_event(Event::normal(
+                    "SuccessfulCreate",
+                    format!("Created job {name}"),
+                ));
                 if let Some(created) = &job.metadata.creation_timestamp {
                     let delay = created.0.duration_since(start.planned);
-                    self.applier.metrics.record_cron_job_start(Duration::try_from(delay).unwrap_or(Duration::ZERO));
+                    self.applier
+                        .metrics
+                        .record_cron_job_start(Duration::try_from(delay).unwrap_or(Duration::ZERO));
                 }
                 job
             }
@@ -185,7 +224,10 @@ impl PlanRun<'_> {
             }
             Err(error) if is_namespace_terminating(&error) => return Ok(()),
             Err(error) => {
-                self.publish_event(Event::warning("FailedCreate", format!("Error creating job: {}", error_message(&error))));
+                self.publish_event(Event::warning(
+                    "FailedCreate",
+                    format!("Error creating job: {}", error_message(&error)),
+                ));
                 return Err(error);
             }
         };

@@ -1,12 +1,13 @@
 //! Tracks the CronJob controller's own writes, so that it never acts on older state from the
 //! informer cache.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use piecework_reconcile::ownership;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use piecework_reconcile::ownership;
 
 type MessageByReason = BTreeMap<&'static str, String>;
 
@@ -50,7 +51,8 @@ impl WriteCache {
     /// reason.
     pub fn record_event(&self, uid: &str, reason: &'static str, message: &str) -> bool {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
-        reported.entry(uid.to_owned()).or_default().insert(reason, message.to_owned()).as_deref() != Some(message)
+        reported.entry(uid.to_owned()).or_default().insert(reason, message.to_owned()).as_deref()
+            != Some(message)
     }
 
     /// Removes all state for a deleted CronJob.
@@ -62,7 +64,8 @@ impl WriteCache {
 
     /// Sets or clears the Job that may exist but is not in the status yet.
     pub fn set_unconfirmed_job(&self, uid: &str, job: Option<String>) {
-        let mut unconfirmed_jobs = self.unconfirmed_jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unconfirmed_jobs =
+            self.unconfirmed_jobs.lock().unwrap_or_else(PoisonError::into_inner);
         match job {
             Some(job) => unconfirmed_jobs.insert(uid.to_owned(), job),
             None => unconfirmed_jobs.remove(uid),
@@ -81,7 +84,11 @@ mod tests {
 
     #[test]
     fn tracks_writes_until_cache_catches_up() {
-        let meta = |version: &str| ObjectMeta { uid: Some("u".into()), resource_version: Some(version.into()), ..ObjectMeta::default() };
+        let meta = |version: &str| ObjectMeta {
+            uid: Some("u".into()),
+            resource_version: Some(version.into()),
+            ..ObjectMeta::default()
+        };
         let cache = WriteCache::default();
         assert!(!cache.is_stale(&meta("7")));
         cache.record(&meta("10"));
@@ -89,7 +96,10 @@ mod tests {
             assert_eq!(cache.is_stale(&meta(cached)), is_stale, "{cached}");
         }
         cache.record(&meta("12"));
-        assert_eq!(["a", "a", "b"].map(|run| cache.record_event("u", "Missed", run)), [true, false, true]);
+        assert_eq!(
+            ["a", "a", "b"].map(|run| cache.record_event("u", "Missed", run)),
+            [true, false, true]
+        );
         assert!(cache.record_event("u", "Skipped", "c") && !cache.record_event("u", "Missed", "b"));
         cache.set_unconfirmed_job("u", Some("j".into()));
         assert_eq!(cache.unconfirmed_job("u").as_deref(), Some("j"));

@@ -6,13 +6,8 @@
 
 mod service_index;
 
-use crate::{
-    Tasks,
-    informers::Informers,
-    limits,
-    worker::{Requeue, CONFLICT_RETRY, run_worker},
-    writes::{self, is_namespace_terminating},
-};
+use std::sync::Arc;
+
 use k8s_openapi::{
     api::{
         core::v1::{Endpoints, Pod, Service},
@@ -22,8 +17,8 @@ use k8s_openapi::{
 };
 use kube::{Client, api::PropagationPolicy};
 use piecework_api::pod;
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     informer::{Cache, Delta, object_key},
     patch::{is_already_exists, is_conflict, is_not_found},
     workqueue::Workqueue,
@@ -33,7 +28,14 @@ use piecework_reconcile::{
     ownership::ObjectRef,
 };
 use service_index::{is_external_name, selector};
-use std::sync::Arc;
+
+use crate::{
+    Tasks,
+    informers::Informers,
+    limits,
+    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    writes::{self, is_namespace_terminating},
+};
 
 /// Index of slices by "namespace/service".
 const BY_SERVICE: &str = "service";
@@ -42,18 +44,26 @@ const REACHABLE: &str = "reachable";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Tasks) {
     let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
-    informers.endpoint_slices.informer.add_index(BY_SERVICE, |slice: &EndpointSlice| service_key(&slice.metadata).into_iter().collect());
+    informers.endpoint_slices.informer.add_index(BY_SERVICE, |slice: &EndpointSlice| {
+        service_key(&slice.metadata).into_iter().collect()
+    });
     let handler_queue = queue.clone();
-    informers.services.informer.add_handler(move |delta: &Delta<Service>| handler_queue.add(object_key(&delta.object().metadata)));
+    informers.services.informer.add_handler(move |delta: &Delta<Service>| {
+        handler_queue.add(object_key(&delta.object().metadata))
+    });
     let handler_queue = queue.clone();
-    informers.endpoints.informer.add_handler(move |delta: &Delta<Endpoints>| handler_queue.add(object_key(&delta.object().metadata)));
+    informers.endpoints.informer.add_handler(move |delta: &Delta<Endpoints>| {
+        handler_queue.add(object_key(&delta.object().metadata))
+    });
     let handler_queue = queue.clone();
     informers.endpoint_slices.informer.add_handler(move |delta: &Delta<EndpointSlice>| {
         if let Some(key) = service_key(&delta.object().metadata) {
             handler_queue.add(key);
         }
     });
-    let reachable = |pod: &Pod| endpoints::address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect();
+    let reachable = |pod: &Pod| {
+        endpoints::address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect()
+    };
     informers.pods.informer.add_index(REACHABLE, reachable);
     service_index::add_indexes(&mut informers.services.informer);
     let (handler_queue, services) = (queue.clone(), informers.services.cache.clone());
@@ -64,8 +74,11 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         {
             return;
         }
-        for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::address(pod).is_some()) {
-            service_index::services_for_pod(&services, pod).iter().for_each(|service| handler_queue.add(object_key(&service.metadata)));
+        for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::address(pod).is_some())
+        {
+            service_index::services_for_pod(&services, pod)
+                .iter()
+                .for_each(|service| handler_queue.add(object_key(&service.metadata)));
         }
     });
     let controller = Arc::new(EndpointsController {
@@ -104,7 +117,9 @@ fn relevant_fields(pod: &Pod) -> impl PartialEq + '_ {
 
 fn selects(service: &Service, pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref();
-    selector(service).is_some_and(|selector| selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value)))
+    selector(service).is_some_and(|selector| {
+        selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
+    })
 }
 
 struct EndpointsController {
@@ -127,14 +142,21 @@ impl EndpointsController {
         let Some((namespace, name)) = key.split_once('/') else { return Ok(Requeue::No) };
         let endpoints: Api<Endpoints> = Api::namespaced(self.client.clone(), namespace);
         let current = self.endpoints.get(&key);
-        let Some(service) = self.services.get(&key).filter(|service| service.metadata.deletion_timestamp.is_none()) else {
+        let Some(service) =
+            self.services.get(&key).filter(|service| service.metadata.deletion_timestamp.is_none())
+        else {
             // Slices are garbage collected with their Service, but Endpoints have no owner.
             delete_if_managed(&endpoints, current.as_deref()).await?;
             return Ok(Requeue::No);
         };
         let current_slices = self.slices.by_index(BY_SERVICE, &key);
         let plan = if selector(&service).is_some() {
-            let pods: Vec<Arc<Pod>> = self.pods.by_index(REACHABLE, namespace).into_iter().filter(|pod| selects(&service, pod)).collect();
+            let pods: Vec<Arc<Pod>> = self
+                .pods
+                .by_index(REACHABLE, namespace)
+                .into_iter()
+                .filter(|pod| selects(&service, pod))
+                .collect();
             endpoints::reconcile(&service, &pods, &current_slices, current.as_deref())
         } else if is_external_name(&service) {
             delete_if_managed(&endpoints, current.as_deref()).await?;
@@ -149,11 +171,20 @@ impl EndpointsController {
             ignore_stale(slices.create(&parameters, slice).await)?;
         }
         for slice in &plan.replace {
-            ignore_stale(slices.replace(slice.metadata.name.as_deref().unwrap_or_default(), &parameters, slice).await)?;
+            ignore_stale(
+                slices
+                    .replace(slice.metadata.name.as_deref().unwrap_or_default(), &parameters, slice)
+                    .await,
+            )?;
         }
         for name in &plan.delete {
             if let Some(slice) = self.slices.get(&format!("{namespace}/{name}")) {
-                writes::delete(&slices, &ObjectRef::from_meta(&slice.metadata), PropagationPolicy::Background).await?;
+                writes::delete(
+                    &slices,
+                    &ObjectRef::from_meta(&slice.metadata),
+                    PropagationPolicy::Background,
+                )
+                .await?;
             }
         }
         if let Some(next) = plan.endpoints {
@@ -168,22 +199,41 @@ impl EndpointsController {
     }
 }
 
-async fn delete_if_managed(api: &Api<Endpoints>, current: Option<&Endpoints>) -> Result<(), kube::Error> {
+async fn delete_if_managed(
+    api: &Api<Endpoints>,
+    current: Option<&Endpoints>,
+) -> Result<(), kube::Error> {
     if let Some(current) = current.filter(|current| is_managed(&current.metadata)) {
-        writes::delete(api, &ObjectRef::from_meta(&current.metadata), PropagationPolicy::Background).await?;
+        writes::delete(
+            api,
+            &ObjectRef::from_meta(&current.metadata),
+            PropagationPolicy::Background,
+        )
+        .await?;
     }
     Ok(())
 }
 
 fn is_managed(metadata: &ObjectMeta) -> bool {
-    metadata.labels.iter().flatten().any(|(key, value)| key == ENDPOINTS_MANAGED_BY && value == ENDPOINTS_MANAGER)
+    metadata
+        .labels
+        .iter()
+        .flatten()
+        .any(|(key, value)| key == ENDPOINTS_MANAGED_BY && value == ENDPOINTS_MANAGER)
 }
 
 /// Ignores errors caused by a stale cache or a terminating namespace. The next watch event triggers
 /// another sync.
 fn ignore_stale<K>(outcome: Result<K, kube::Error>) -> Result<(), kube::Error> {
     match outcome {
-        Err(error) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) || is_namespace_terminating(&error) => Ok(()),
+        Err(error)
+            if is_conflict(&error)
+                || is_not_found(&error)
+                || is_already_exists(&error)
+                || is_namespace_terminating(&error) =>
+        {
+            Ok(())
+        }
         outcome => outcome.map(drop),
     }
 }

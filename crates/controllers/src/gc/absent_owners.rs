@@ -3,12 +3,13 @@
 //! UIDs are never reused, so one lookup serves all Pods of a deleted Job. Entries also include the
 //! kind and name, so that a malformed reference cannot mark the real owner as absent.
 
-use super::Key;
-use crate::limits::GC_ABSENT_OWNERS;
 use std::{
     collections::VecDeque,
     sync::{Mutex, PoisonError},
 };
+
+use super::Key;
+use crate::limits::GC_ABSENT_OWNERS;
 
 /// The most recent `GC_ABSENT_OWNERS` deleted owners.
 #[derive(Default)]

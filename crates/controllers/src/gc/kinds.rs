@@ -1,15 +1,16 @@
 //! A type-erased view of the informer caches for the garbage collector.
 
-use super::Key;
-use crate::{
-    informers::{BY_OWNER, Watchable, Informers, Visitor, Watched},
-    registry,
-};
 use futures::future::{BoxFuture, FutureExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::core::ApiResource;
 use piecework_client::informer::{Cache, object_key};
 use piecework_reconcile::{gc, ownership};
+
+use super::Key;
+use crate::{
+    informers::{BY_OWNER, Informers, Visitor, Watchable, Watched},
+    registry,
+};
 
 trait MetadataCache: Send + Sync {
     fn get(&self, key: &str) -> Option<ObjectMeta>;
@@ -31,7 +32,9 @@ impl<K: Watchable> MetadataCache for Cache<K> {
     }
 
     fn is_live(&self, key: &str, uid: &str) -> bool {
-        let is_live = |meta: &ObjectMeta| meta.uid.as_deref() == Some(uid) && meta.deletion_timestamp.is_none();
+        let is_live = |meta: &ObjectMeta| {
+            meta.uid.as_deref() == Some(uid) && meta.deletion_timestamp.is_none()
+        };
         Cache::get(self, key).is_some_and(|object| is_live(object.meta()))
     }
 
@@ -40,7 +43,8 @@ impl<K: Watchable> MetadataCache for Cache<K> {
     }
 
     fn find_owned(&self, uid: &str, predicate: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta> {
-        self.find_by_index(BY_OWNER, uid, |object| predicate(object.meta())).map(|object| object.meta().clone())
+        self.find_by_index(BY_OWNER, uid, |object| predicate(object.meta()))
+            .map(|object| object.meta().clone())
     }
 
     fn synced(&self) -> BoxFuture<'_, ()> {
@@ -92,7 +96,9 @@ impl Kinds {
     /// Returns the index of a kind. Only the group of `api_version` matters.
     pub fn index(&self, api_version: &str, name: &str) -> Option<usize> {
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        self.kinds.iter().position(|kind| kind.resource.group == group && kind.resource.kind == name)
+        self.kinds
+            .iter()
+            .position(|kind| kind.resource.group == group && kind.resource.kind == name)
     }
 
     /// Returns the API resource of a kind.
@@ -107,7 +113,9 @@ impl Kinds {
 
     /// Returns the kinds that can be dependents of `owner`.
     pub fn dependent_kinds(&self, owner: &ObjectMeta) -> Vec<usize> {
-        (0..self.kinds.len()).filter(|kind| owner.namespace.is_none() || self.namespaced(*kind)).collect()
+        (0..self.kinds.len())
+            .filter(|kind| owner.namespace.is_none() || self.namespaced(*kind))
+            .collect()
     }
 
     /// Returns the metadata of a cached object.
@@ -117,7 +125,8 @@ impl Kinds {
 
     /// Returns `true` if the cache has this or a newer version of `object`.
     pub fn is_up_to_date(&self, kind: usize, object: &ObjectMeta) -> bool {
-        self.get(kind, &object_key(object)).is_some_and(|cached| ownership::revision(&cached) >= ownership::revision(object))
+        self.get(kind, &object_key(object))
+            .is_some_and(|cached| ownership::revision(&cached) >= ownership::revision(object))
     }
 
     /// Returns `true` if the cached object has a deletion timestamp.
@@ -137,7 +146,9 @@ impl Kinds {
         self.kinds
             .iter()
             .enumerate()
-            .flat_map(|(index, kind)| kind.objects.owned_by(uid).into_iter().map(move |meta| (index, meta)))
+            .flat_map(|(index, kind)| {
+                kind.objects.owned_by(uid).into_iter().map(move |meta| (index, meta))
+            })
             .filter(|(_, meta)| may_depend(meta, owner))
             .collect()
     }
@@ -152,12 +163,19 @@ impl Kinds {
         // deleted.
         let names_owner = |object: &ObjectMeta| {
             let mut references = object.owner_references.iter().flatten();
-            references.any(|reference| self.owner_key(reference, object.namespace.as_deref()).as_ref() == Some(key))
+            references.any(|reference| {
+                self.owner_key(reference, object.namespace.as_deref()).as_ref() == Some(key)
+            })
         };
         let blocks = |object: &ObjectMeta| {
-            may_depend(object, owner) && gc::blocks(object, owner) && !waiting.contains(ownership::uid(object)) && names_owner(object)
+            may_depend(object, owner)
+                && gc::blocks(object, owner)
+                && !waiting.contains(ownership::uid(object))
+                && names_owner(object)
         };
-        self.kinds.iter().enumerate().find_map(|(index, kind)| Some((index, kind.objects.find_owned(ownership::uid(owner), &blocks)?)))
+        self.kinds.iter().enumerate().find_map(|(index, kind)| {
+            Some((index, kind.objects.find_owned(ownership::uid(owner), &blocks)?))
+        })
     }
 
     /// Returns the owner's cache key, or `None` if its kind is not watched.

@@ -4,9 +4,10 @@
 //! It is valid only for owners that were deleted before its first list. Otherwise their newest
 //! dependents could be missing.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use piecework_reconcile::ownership;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The combined metadata lists of all kinds in a namespace.
 #[derive(Default)]
@@ -21,13 +22,21 @@ pub struct Listing {
 
 impl Listing {
     /// Adds the objects of one kind, listed at `revision`.
-    pub fn add(&mut self, kind: usize, revision: Option<u64>, objects: impl IntoIterator<Item = ObjectMeta>) {
+    pub fn add(
+        &mut self,
+        kind: usize,
+        revision: Option<u64>,
+        objects: impl IntoIterator<Item = ObjectMeta>,
+    ) {
         let first = *self.revision.get_or_insert(revision.unwrap_or(0));
         for object in objects {
-            if object.deletion_timestamp.is_some() && ownership::revision(&object).is_some_and(|deleted| deleted <= first) {
+            if object.deletion_timestamp.is_some()
+                && ownership::revision(&object).is_some_and(|deleted| deleted <= first)
+            {
                 self.deleting.insert(ownership::uid(&object).to_owned());
             }
-            let owners: BTreeSet<&str> = object.owner_references.iter().flatten().map(|owner| owner.uid.as_str()).collect();
+            let owners: BTreeSet<&str> =
+                object.owner_references.iter().flatten().map(|owner| owner.uid.as_str()).collect();
             for owner in owners {
                 self.dependents.entry(owner.to_owned()).or_default().push((kind, object.clone()));
             }
@@ -48,8 +57,9 @@ impl Listing {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn does_not_cover_owner_deleted_while_listing() {
@@ -57,14 +67,19 @@ mod tests {
             let deleted = deleted.then_some("2026-01-01T00:00:00Z");
             let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "o", "uid": owner});
             piecework_codec::from_value(json!({
-                "uid": uid, "resourceVersion": version.to_string(), "deletionTimestamp": deleted, "ownerReferences": [owner, owner]
+                "uid": uid,
+                "resourceVersion": version.to_string(),
+                "deletionTimestamp": deleted,
+                "ownerReferences": [owner, owner],
             }))
             .unwrap()
         };
         let mut listing = Listing::default();
         listing.add(0, Some(10), [object("before", 10, true, "x"), object("stays", 3, false, "x")]);
         listing.add(1, Some(12), [object("during", 11, true, "y")]);
-        for (uid, is_covered) in [("before", true), ("stays", false), ("during", false), ("after", false)] {
+        for (uid, is_covered) in
+            [("before", true), ("stays", false), ("during", false), ("after", false)]
+        {
             assert_eq!(listing.covers(&object(uid, 20, true, "")), is_covered, "{uid}");
         }
         let dependents_of = |uid: &str| -> Vec<(usize, String)> {
@@ -72,6 +87,9 @@ mod tests {
             found.map(|(kind, meta)| (*kind, meta.uid.clone().unwrap())).collect()
         };
         assert_eq!(dependents_of("x"), [(0, "before".to_owned()), (0, "stays".to_owned())]);
-        assert_eq!((dependents_of("y"), dependents_of("z")), (vec![(1, "during".to_owned())], Vec::new()));
+        assert_eq!(
+            (dependents_of("y"), dependents_of("z")),
+            (vec![(1, "during".to_owned())], Vec::new())
+        );
     }
 }

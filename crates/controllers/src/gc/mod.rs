@@ -9,13 +9,11 @@ mod listing;
 #[cfg(test)]
 mod tests;
 
-use crate::{
-    Tasks,
-    informers::{Watchable, Informers, Visitor, Watched},
-    limits,
-    worker::{Requeue, CONFLICT_RETRY, run_worker},
-    writes,
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
 };
+
 use absent_owners::AbsentOwners;
 use k8s_openapi::{
     api::core::v1::{Namespace, ObjectReference},
@@ -28,8 +26,8 @@ use kube::{
     core::DynamicObject,
 };
 use listing::Listing;
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta, object_key},
     path::find,
@@ -41,11 +39,15 @@ use piecework_reconcile::{
     gc::{Action, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, OwnerState, Propagation, Step, collect},
     ownership::{self, has_finalizer},
 };
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Weak},
-};
 use tokio::sync::Mutex;
+
+use crate::{
+    Tasks,
+    informers::{Informers, Visitor, Watchable, Watched},
+    limits,
+    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    writes,
+};
 
 /// The Event source, as upstream.
 const COMPONENT: &str = "garbage-collector-controller";
@@ -53,9 +55,16 @@ const COMPONENT: &str = "garbage-collector-controller";
 /// A kind index and an object key.
 type Key = (usize, String);
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    tasks: &mut Tasks,
+) {
     // Queue fairly by namespace, so that a mass deletion in one does not starve the others.
-    let queue = Workqueue::fair(CONFLICT_RETRY, |(_, key): &Key| [flow_id(key.split_once('/').map(|(namespace, _)| namespace)), 0]);
+    let queue = Workqueue::fair(CONFLICT_RETRY, |(_, key): &Key| {
+        [flow_id(key.split_once('/').map(|(namespace, _)| namespace)), 0]
+    });
     let kinds = Arc::new(Kinds::new(informers));
     informers.each(&mut HandlerInstaller { kinds: &kinds, queue: &queue });
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
@@ -85,13 +94,22 @@ struct HandlerInstaller<'a> {
 impl Visitor for HandlerInstaller<'_> {
     fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
         let (kinds, queue) = (self.kinds.clone(), self.queue.clone());
-        let kind = kinds.index(&watched.kind.api_version(), watched.kind.kind).expect("`Kinds` is built from the same informers");
-        watched.informer.add_handler(move |delta: &Delta<K>| enqueue_affected(delta, kind, &kinds, &queue));
+        let kind = kinds
+            .index(&watched.kind.api_version(), watched.kind.kind)
+            .expect("`Kinds` is built from the same informers");
+        watched
+            .informer
+            .add_handler(move |delta: &Delta<K>| enqueue_affected(delta, kind, &kinds, &queue));
     }
 }
 
 /// Enqueues the objects that may need work after `delta`.
-fn enqueue_affected<K: Watchable>(delta: &Delta<K>, kind: usize, kinds: &Kinds, queue: &Workqueue<Key>) {
+fn enqueue_affected<K: Watchable>(
+    delta: &Delta<K>,
+    kind: usize,
+    kinds: &Kinds,
+    queue: &Workqueue<Key>,
+) {
     let meta = delta.object().meta();
     let (changed, is_deleted) = match delta {
         Delta::Added(_) => (true, false),
@@ -108,9 +126,15 @@ fn enqueue_affected<K: Watchable>(delta: &Delta<K>, kind: usize, kinds: &Kinds, 
     // object. Enqueueing live owners too would be quadratic in the size of a Job, and they are
     // synced when their deletion is observed.
     let (before, after) = delta.old_and_new();
-    let owners = [before, after].into_iter().flatten().flat_map(|object| object.meta().owner_references.iter().flatten());
+    let owners = [before, after]
+        .into_iter()
+        .flatten()
+        .flat_map(|object| object.meta().owner_references.iter().flatten());
     for owner in owners {
-        if let Some(owner_key) = kinds.owner_key(owner, meta.namespace.as_deref()).filter(|owner| kinds.is_deleting(owner)) {
+        if let Some(owner_key) = kinds
+            .owner_key(owner, meta.namespace.as_deref())
+            .filter(|owner| kinds.is_deleting(owner))
+        {
             queue.add(owner_key);
         }
     }
@@ -134,7 +158,9 @@ fn may_have_deleted_owner(meta: &ObjectMeta, kinds: &Kinds) -> bool {
 }
 
 /// The part of the metadata that garbage collection depends on.
-fn relevant_fields(meta: &ObjectMeta) -> (&Option<Vec<OwnerReference>>, &Option<Vec<String>>, bool) {
+fn relevant_fields(
+    meta: &ObjectMeta,
+) -> (&Option<Vec<OwnerReference>>, &Option<Vec<String>>, bool) {
     (&meta.owner_references, &meta.finalizers, meta.deletion_timestamp.is_some())
 }
 
@@ -151,19 +177,23 @@ struct GarbageCollector {
 impl GarbageCollector {
     async fn sync(&self, (kind, key): Key) -> Result<Requeue, kube::Error> {
         let Some(object) = self.kinds.get(kind, &key) else { return Ok(Requeue::No) };
-        let orphaning = object.deletion_timestamp.is_some() && has_finalizer(&object, ORPHAN_FINALIZER);
+        let orphaning =
+            object.deletion_timestamp.is_some() && has_finalizer(&object, ORPHAN_FINALIZER);
         // Held until the sync ends, so that other owners can reuse it.
         let listing = if orphaning { Some(self.listing_for(&object).await?) } else { None };
         let dependents = match &listing {
             Some(listing) => self.live_dependents(&object, listing),
             // One blocker is enough, and this runs once per deleted Pod of a large Job.
-            None if object.deletion_timestamp.is_some() => self.kinds.find_blocker(&(kind, key), &object).into_iter().collect(),
+            None if object.deletion_timestamp.is_some() => {
+                self.kinds.find_blocker(&(kind, key), &object).into_iter().collect()
+            }
             None => self.kinds.dependents(&object),
         };
         let (mut owners, mut requeue) = (Vec::new(), Requeue::No);
         if object.deletion_timestamp.is_none() {
             for owner in object.owner_references.iter().flatten() {
-                let state = self.owner_state(owner, object.namespace.as_deref(), &mut requeue).await?;
+                let state =
+                    self.owner_state(owner, object.namespace.as_deref(), &mut requeue).await?;
                 if state == OwnerState::Absent || object.namespace.is_none() {
                     self.warn_if_cross_namespace(kind, &object, owner);
                 }
@@ -174,9 +204,16 @@ impl GarbageCollector {
         let steps = collect(&object, &owners, &metas);
         // Update dependents concurrently: there can be thousands, and each write waits for an
         // fsync.
-        for batch in steps.chunk_by(|step, next| step.dependent.is_some() && next.dependent.is_some()) {
+        for batch in
+            steps.chunk_by(|step, next| step.dependent.is_some() && next.dependent.is_some())
+        {
             let apply = |Step { dependent, action }: &Step| {
-                self.apply(dependent.and_then(|index| dependents.get(index)).map_or(kind, |(kind, _)| *kind), action.clone())
+                self.apply(
+                    dependent
+                        .and_then(|index| dependents.get(index))
+                        .map_or(kind, |(kind, _)| *kind),
+                    action.clone(),
+                )
             };
             writes::run_all(batch.iter().map(apply).collect()).await?;
         }
@@ -202,8 +239,12 @@ impl GarbageCollector {
         }
         let mut listing = Listing::default();
         for kind in self.kinds.dependent_kinds(owner) {
-            let list = self.api(kind, owner.namespace.as_deref()).list_metadata(&ListParams::default()).await?;
-            let revision = list.metadata.resource_version.as_deref().and_then(|version| version.parse().ok());
+            let list = self
+                .api(kind, owner.namespace.as_deref())
+                .list_metadata(&ListParams::default())
+                .await?;
+            let revision =
+                list.metadata.resource_version.as_deref().and_then(|version| version.parse().ok());
             listing.add(kind, revision, list.items.into_iter().map(|object| object.metadata));
         }
         let listing = Arc::new(listing);
@@ -213,9 +254,13 @@ impl GarbageCollector {
 
     /// Merges the cached dependents with newer ones from `listing`.
     fn live_dependents(&self, owner: &ObjectMeta, listing: &Listing) -> Vec<(usize, ObjectMeta)> {
-        let uncached: Vec<&(usize, ObjectMeta)> =
-            listing.dependents(owner).iter().filter(|(kind, object)| !self.kinds.is_up_to_date(*kind, object)).collect();
-        let newer: BTreeSet<&str> = uncached.iter().copied().map(|(_, object)| ownership::uid(object)).collect();
+        let uncached: Vec<&(usize, ObjectMeta)> = listing
+            .dependents(owner)
+            .iter()
+            .filter(|(kind, object)| !self.kinds.is_up_to_date(*kind, object))
+            .collect();
+        let newer: BTreeSet<&str> =
+            uncached.iter().copied().map(|(_, object)| ownership::uid(object)).collect();
         let mut found = self.kinds.dependents(owner);
         found.retain(|(_, object)| !newer.contains(ownership::uid(object)));
         found.extend(uncached.into_iter().cloned());
@@ -224,28 +269,39 @@ impl GarbageCollector {
 
     /// Resolves an owner reference. Sets `requeue` if the owner exists but is not cached, because
     /// its deletion might produce no event.
-    async fn owner_state(&self, owner: &OwnerReference, namespace: Option<&str>, requeue: &mut Requeue) -> Result<OwnerState, kube::Error> {
-        let Some((kind, key)) = self.kinds.owner_key(owner, namespace) else { return Ok(OwnerState::Present) };
+    async fn owner_state(
+        &self,
+        owner: &OwnerReference,
+        namespace: Option<&str>,
+        requeue: &mut Requeue,
+    ) -> Result<OwnerState, kube::Error> {
+        let Some((kind, key)) = self.kinds.owner_key(owner, namespace) else {
+            return Ok(OwnerState::Present);
+        };
         // A cluster-scoped object cannot have a namespaced owner, so its absence cannot be
         // verified.
         if self.kinds.namespaced(kind) && namespace.is_none() {
             return Ok(OwnerState::Present);
         }
-        let found = match self.kinds.get(kind, &key).filter(|found| ownership::uid(found) == owner.uid) {
-            Some(found) => Some(found),
-            None if self.absent.contains(&(kind, key.clone()), &owner.uid) => None,
-            None => {
-                let namespace = namespace.filter(|_| self.kinds.namespaced(kind));
-                let found = find(&self.api(kind, namespace), &owner.name).await?.map(|object| object.metadata);
-                if found.as_ref().is_some_and(|found| ownership::uid(found) == owner.uid) {
-                    *requeue = Requeue::After(limits::GC_UNCACHED_OWNER_PERIOD);
+        let found =
+            match self.kinds.get(kind, &key).filter(|found| ownership::uid(found) == owner.uid) {
+                Some(found) => Some(found),
+                None if self.absent.contains(&(kind, key.clone()), &owner.uid) => None,
+                None => {
+                    let namespace = namespace.filter(|_| self.kinds.namespaced(kind));
+                    let found = find(&self.api(kind, namespace), &owner.name)
+                        .await?
+                        .map(|object| object.metadata);
+                    if found.as_ref().is_some_and(|found| ownership::uid(found) == owner.uid) {
+                        *requeue = Requeue::After(limits::GC_UNCACHED_OWNER_PERIOD);
+                    }
+                    found
                 }
-                found
-            }
-        };
+            };
         Ok(match found {
             Some(found) if ownership::uid(&found) == owner.uid => {
-                let waiting = found.deletion_timestamp.is_some() && has_finalizer(&found, FOREGROUND_FINALIZER);
+                let waiting = found.deletion_timestamp.is_some()
+                    && has_finalizer(&found, FOREGROUND_FINALIZER);
                 if waiting { OwnerState::Waiting } else { OwnerState::Present }
             }
             _ => {
@@ -260,15 +316,22 @@ impl GarbageCollector {
     fn warn_if_cross_namespace(&self, kind: usize, object: &ObjectMeta, owner: &OwnerReference) {
         let object_namespace = object.namespace.as_deref().unwrap_or_default();
         let contains_owner = |namespace: &Arc<Namespace>| {
-            let found = self.kinds.owner_key(owner, namespace.metadata.name.as_deref()).and_then(|(kind, key)| self.kinds.get(kind, &key));
-            found.is_some_and(|found| ownership::uid(&found) == owner.uid && found.namespace.as_deref().unwrap_or_default() != object_namespace)
+            let found = self
+                .kinds
+                .owner_key(owner, namespace.metadata.name.as_deref())
+                .and_then(|(kind, key)| self.kinds.get(kind, &key));
+            found.is_some_and(|found| {
+                ownership::uid(&found) == owner.uid
+                    && found.namespace.as_deref().unwrap_or_default() != object_namespace
+            })
         };
         if !self.namespaces.list().iter().any(contains_owner) {
             return;
         }
         let OwnerReference { api_version, kind: owner_kind, name, uid, .. } = owner;
         let message = format!(
-            "ownerRef [{api_version}/{owner_kind}, namespace: {object_namespace}, name: {name}, uid: {uid}] does not exist in namespace {object_namespace:?}"
+            "ownerRef [{api_version}/{owner_kind}, namespace: {object_namespace}, name: {name}, \
+             uid: {uid}] does not exist in namespace {object_namespace:?}"
         );
         let resource = self.kinds.resource(kind);
         let reference = ObjectReference {
@@ -289,20 +352,36 @@ impl GarbageCollector {
 
     async fn apply(&self, kind: usize, action: Action) -> Result<(), kube::Error> {
         match action {
-            Action::DropOwners { object, owner_uids } => {
-                writes::drop_owners(&self.api(kind, Some(&object.namespace)), &object, &owner_uids, &[]).await.map(drop)
-            }
+            Action::DropOwners { object, owner_uids } => writes::drop_owners(
+                &self.api(kind, Some(&object.namespace)),
+                &object,
+                &owner_uids,
+                &[],
+            )
+            .await
+            .map(drop),
             Action::Delete { object, propagation } => {
                 let policy = match propagation {
                     Propagation::Background => PropagationPolicy::Background,
                     Propagation::Foreground => PropagationPolicy::Foreground,
                     Propagation::Orphan => PropagationPolicy::Orphan,
                 };
-                writes::delete_if_unchanged(&self.api(kind, Some(&object.namespace)), &object, policy).await.map(drop)
+                writes::delete_if_unchanged(
+                    &self.api(kind, Some(&object.namespace)),
+                    &object,
+                    policy,
+                )
+                .await
+                .map(drop)
             }
-            Action::RemoveFinalizer { object, finalizer } => {
-                writes::remove_finalizer(&self.api(kind, Some(&object.namespace)), &object, finalizer, true).await.map(drop)
-            }
+            Action::RemoveFinalizer { object, finalizer } => writes::remove_finalizer(
+                &self.api(kind, Some(&object.namespace)),
+                &object,
+                finalizer,
+                true,
+            )
+            .await
+            .map(drop),
         }
     }
 }

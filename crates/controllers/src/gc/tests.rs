@@ -1,6 +1,27 @@
 //! Garbage collector tests against an in-process API server.
 #![allow(clippy::unwrap_used)]
 
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use axum::{Router, extract::Request, http::Method, response::Response};
+use futures::future::try_join_all;
+use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kube::{
+    Client,
+    api::{DeleteParams, PostParams, PropagationPolicy},
+};
+use piecework_client::{Api, clock::SystemClock, patch::is_conflict, recorder::Recorder};
+use piecework_reconcile::ownership::ObjectRef;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tower::ServiceExt;
+
 use super::{AbsentOwners, COMPONENT, GarbageCollector, kinds::Kinds};
 use crate::{
     Tasks,
@@ -10,26 +31,6 @@ use crate::{
     worker::Requeue,
     writes::{self, WriteOutcome},
 };
-use axum::{Router, extract::Request, http::Method, response::Response};
-use futures::future::try_join_all;
-use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-use kube::{
-    Client,
-    api::{DeleteParams, PostParams, PropagationPolicy},
-};
-use piecework_client::Api;
-use piecework_client::{clock::SystemClock, patch::is_conflict, recorder::Recorder};
-use piecework_reconcile::ownership::ObjectRef;
-use serde_json::{Value, json};
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
-use tokio::sync::Mutex;
-use tower::ServiceExt;
 
 /// A missing kind would silently never be collected.
 #[tokio::test]
@@ -47,23 +48,38 @@ async fn keeps_concurrently_orphaned_object() {
     let api: Api<ConfigMap> = Api::default_namespaced(Client::new(router, "default"));
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "old", "uid": "gone"});
     let owned = json!({"metadata": {"name": "kept", "ownerReferences": [owner]}});
-    let cached = api.create(&PostParams::default(), &piecework_codec::from_value(owned).unwrap()).await.unwrap();
+    let cached = api
+        .create(&PostParams::default(), &piecework_codec::from_value(owned).unwrap())
+        .await
+        .unwrap();
     let cached = ObjectRef::from_meta(&cached.metadata);
     writes::drop_owners(&api, &cached, &["gone".into()], &[]).await.unwrap();
-    let error = writes::delete_if_unchanged(&api, &cached, PropagationPolicy::Background).await.unwrap_err();
+    let error = writes::delete_if_unchanged(&api, &cached, PropagationPolicy::Background)
+        .await
+        .unwrap_err();
     assert!(is_conflict(&error), "{error}");
     let current = ObjectRef::from_meta(&api.get("kept").await.unwrap().metadata);
-    assert!(matches!(writes::delete_if_unchanged(&api, &current, PropagationPolicy::Background).await.unwrap(), WriteOutcome::Applied));
+    assert!(matches!(
+        writes::delete_if_unchanged(&api, &current, PropagationPolicy::Background).await.unwrap(),
+        WriteOutcome::Applied
+    ));
 }
 
 /// Counts GET requests other than watches.
 fn count_reads(
     router: Router,
     reads: Arc<AtomicUsize>,
-) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = Infallible, Future: Send> + Clone {
+) -> impl tower::Service<
+    Request<kube::client::Body>,
+    Response = Response,
+    Error = Infallible,
+    Future: Send,
+> + Clone {
     tower::service_fn(move |request: Request<kube::client::Body>| {
         let router = router.clone();
-        if request.method() == Method::GET && !request.uri().query().unwrap_or_default().contains("watch=") {
+        if request.method() == Method::GET
+            && !request.uri().query().unwrap_or_default().contains("watch=")
+        {
             reads.fetch_add(1, Ordering::Relaxed);
         }
         async move { router.oneshot(request.map(axum::body::Body::new)).await }
@@ -96,10 +112,19 @@ async fn requeues_if_owner_is_not_cached() {
     let (collector, tasks) = collector(&client).await;
     drop(tasks);
     let owner = piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap();
-    let owner: ConfigMap = Api::default_namespaced(client).create(&PostParams::default(), &owner).await.unwrap();
-    let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
+    let owner: ConfigMap =
+        Api::default_namespaced(client).create(&PostParams::default(), &owner).await.unwrap();
+    let reference = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "name": "owner",
+        "uid": owner.metadata.uid,
+    });
     let mut requeue = Requeue::No;
-    collector.owner_state(&serde_json::from_value(reference).unwrap(), Some("default"), &mut requeue).await.unwrap();
+    collector
+        .owner_state(&serde_json::from_value(reference).unwrap(), Some("default"), &mut requeue)
+        .await
+        .unwrap();
     assert_ne!(requeue, Requeue::No);
 }
 
@@ -112,22 +137,38 @@ async fn concurrent_orphaning_shares_one_listing() {
     let client = Client::new(count_reads(router, reads.clone()), "default");
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let create = async |name: String, owners: Value| {
-        let object = piecework_codec::from_value(json!({"metadata": {"name": name, "ownerReferences": owners}})).unwrap();
+        let object = piecework_codec::from_value(
+            json!({"metadata": {"name": name, "ownerReferences": owners}}),
+        )
+        .unwrap();
         api.create(&PostParams::default(), &object).await.unwrap()
     };
     for number in 0..OWNERS {
         let name = format!("owner-{number}");
         let owner = create(name.clone(), json!([])).await;
-        let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": owner.metadata.uid});
+        let reference = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "name": name,
+            "uid": owner.metadata.uid,
+        });
         create(format!("owned-{number}"), json!([reference])).await;
         api.delete(&name, &DeleteParams::orphan()).await.unwrap();
     }
     let (collector, _tasks) = collector(&client).await;
     let before = reads.load(Ordering::Relaxed);
     let kind = collector.kinds.index("v1", "ConfigMap").unwrap();
-    try_join_all((0..OWNERS).map(|number| collector.sync((kind, format!("default/owner-{number}"))))).await.unwrap();
-    let namespaced_owner = ObjectMeta { namespace: Some("default".into()), ..ObjectMeta::default() };
-    assert_eq!(reads.load(Ordering::Relaxed) - before, collector.kinds.dependent_kinds(&namespaced_owner).len());
+    try_join_all(
+        (0..OWNERS).map(|number| collector.sync((kind, format!("default/owner-{number}")))),
+    )
+    .await
+    .unwrap();
+    let namespaced_owner =
+        ObjectMeta { namespace: Some("default".into()), ..ObjectMeta::default() };
+    assert_eq!(
+        reads.load(Ordering::Relaxed) - before,
+        collector.kinds.dependent_kinds(&namespaced_owner).len()
+    );
     for number in 0..OWNERS {
         let owned = api.get(&format!("owned-{number}")).await.unwrap();
         assert!(owned.metadata.owner_references.unwrap_or_default().is_empty());

@@ -11,10 +11,19 @@ use piecework_reconcile::{
     ownership::{self, TRACKING_FINALIZER},
 };
 
-const CONTAINERS: Projection =
-    AllBut(&[("args", Nothing), ("command", Nothing), ("env", Nothing), ("envFrom", Nothing), ("volumeMounts", Nothing)]);
-const VOLUMES: (&str, Projection) = ("volumes", Only(&[("name", All), ("ephemeral", All), ("persistentVolumeClaim", All)]));
-const POD_FIELDS: Projection = AllBut(&[METADATA, ("spec", AllBut(&[("containers", CONTAINERS), ("initContainers", CONTAINERS), VOLUMES]))]);
+const CONTAINERS: Projection = AllBut(&[
+    ("args", Nothing),
+    ("command", Nothing),
+    ("env", Nothing),
+    ("envFrom", Nothing),
+    ("volumeMounts", Nothing),
+]);
+const VOLUMES: (&str, Projection) =
+    ("volumes", Only(&[("name", All), ("ephemeral", All), ("persistentVolumeClaim", All)]));
+const POD_FIELDS: Projection = AllBut(&[
+    METADATA,
+    ("spec", AllBut(&[("containers", CONTAINERS), ("initContainers", CONTAINERS), VOLUMES])),
+]);
 const COUNTED_POD_FIELDS: Projection = Only(&[
     ("metadata", AllBut(&[("annotations", Nothing), ("managedFields", Nothing)])),
     ("spec", Only(&[("nodeName", All), VOLUMES])),
@@ -41,7 +50,8 @@ pub fn decode(text: &str) -> serde_json::Result<Pod> {
 pub fn strip(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
         spec.volumes = claims(spec.volumes.take());
-        for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+        for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten())
+        {
             (container.command, container.args) = (None, None);
             (container.env, container.env_from, container.volume_mounts) = (None, None, None);
         }
@@ -50,13 +60,18 @@ pub fn strip(pod: &mut Pod) {
         return;
     }
     pod.metadata.annotations = None;
-    pod.spec = pod.spec.take().map(|spec| PodSpec { node_name: spec.node_name, volumes: spec.volumes, ..PodSpec::default() });
+    pod.spec = pod.spec.take().map(|spec| PodSpec {
+        node_name: spec.node_name,
+        volumes: spec.volumes,
+        ..PodSpec::default()
+    });
     pod.status = pod.status.take().map(|status| PodStatus {
         phase: status.phase,
         reason: status.reason,
         // The endpoints and disruption controllers check readiness on every change.
         conditions: status.conditions.map(|conditions| {
-            let mut ready: Vec<_> = conditions.into_iter().filter(|condition| condition.type_ == "Ready").collect();
+            let mut ready: Vec<_> =
+                conditions.into_iter().filter(|condition| condition.type_ == "Ready").collect();
             // `collect` reuses the original allocation.
             ready.shrink_to_fit();
             ready
@@ -69,16 +84,19 @@ pub fn strip(pod: &mut Pod) {
 /// Like [`strip`], but keeps only the identity of other controllers' Pods. Used on external
 /// clusters, which may have very many of those.
 pub fn strip_for_jobs(pod: &mut Pod) {
-    let has_other_controller = ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
+    let has_other_controller =
+        ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
     if !has_other_controller || ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
         return strip(pod);
     }
-    (pod.metadata.annotations, pod.metadata.labels, pod.spec, pod.status) = (None, None, None, None);
+    (pod.metadata.annotations, pod.metadata.labels, pod.spec, pod.status) =
+        (None, None, None, None);
 }
 
 /// Keeps only claim volumes, which protect their claims from deletion.
 fn claims(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
-    let mut claims: Vec<Volume> = volumes?.into_iter().filter(piecework_api::volume_binding::is_claim).collect();
+    let mut claims: Vec<Volume> =
+        volumes?.into_iter().filter(piecework_api::volume_binding::is_claim).collect();
     claims.shrink_to_fit();
     (!claims.is_empty()).then_some(claims)
 }
@@ -86,31 +104,63 @@ fn claims(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use serde_json::{Value, json};
+
+    use super::*;
 
     fn pod(finalizers: Value) -> Pod {
         let labels = json!({"controller-uid": "j", "batch.kubernetes.io/controller-uid": "j"});
-        let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "job", "uid": "j", "controller": true});
+        let owner = json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "name": "job",
+            "uid": "j",
+            "controller": true,
+        });
         piecework_codec::from_value(json!({
-            "metadata": {"name": "p", "finalizers": finalizers, "labels": labels, "ownerReferences": [owner], "annotations": {"a": "b"}},
-            "spec": {"nodeName": "n", "containers": [{"name": "main", "image": "busybox", "env": [{"name": "A"}]}],
-                "volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}]},
-            "status": {"phase": "Succeeded", "podIP": "10.0.0.1", "containerStatuses": [],
-                "conditions": [{"type": "PodScheduled", "status": "True"}, {"type": "Ready", "status": "False"}]}
+            "metadata": {
+                "name": "p",
+                "finalizers": finalizers,
+                "labels": labels,
+                "ownerReferences": [owner],
+                "annotations": {"a": "b"},
+            },
+            "spec": {
+                "nodeName": "n",
+                "containers": [{"name": "main", "image": "busybox", "env": [{"name": "A"}]}],
+                "volumes": [
+                    {"name": "a", "emptyDir": {}},
+                    {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}
+                ],
+            },
+            "status": {
+                "phase": "Succeeded",
+                "podIP": "10.0.0.1",
+                "containerStatuses": [],
+                "conditions": [
+                    {"type": "PodScheduled", "status": "True"},
+                    {"type": "Ready", "status": "False"}
+                ],
+            },
         }))
         .unwrap()
     }
 
     #[test]
     fn strips_pods_of_other_controllers() {
-        for (kind, finalizers, is_kept) in
-            [("Job", json!([]), true), ("ReplicaSet", json!([TRACKING_FINALIZER]), true), ("ReplicaSet", json!([]), false)]
-        {
+        for (kind, finalizers, is_kept) in [
+            ("Job", json!([]), true),
+            ("ReplicaSet", json!([TRACKING_FINALIZER]), true),
+            ("ReplicaSet", json!([]), false),
+        ] {
             let mut pod = pod(finalizers);
             pod.metadata.owner_references.as_mut().unwrap()[0].kind = kind.into();
             strip_for_jobs(&mut pod);
-            assert_eq!((pod.metadata.name.is_some(), pod.status.is_some()), (true, is_kept), "{kind}");
+            assert_eq!(
+                (pod.metadata.name.is_some(), pod.status.is_some()),
+                (true, is_kept),
+                "{kind}"
+            );
         }
     }
 
@@ -121,7 +171,14 @@ mod tests {
         strip(&mut kept);
         assert_eq!((kept.metadata, kept.status), (uncounted.metadata, uncounted.status));
         let claim = json!({"name": "b", "persistentVolumeClaim": {"claimName": "c"}});
-        assert_eq!(json!(kept.spec), json!({"nodeName": "n", "containers": [{"name": "main", "image": "busybox"}], "volumes": [claim]}));
+        assert_eq!(
+            json!(kept.spec),
+            json!({
+                "nodeName": "n",
+                "containers": [{"name": "main", "image": "busybox"}],
+                "volumes": [claim],
+            })
+        );
 
         let mut counted = pod(json!([]));
         strip(&mut counted);
@@ -129,7 +186,11 @@ mod tests {
         let rest = json!({"spec": counted.spec, "status": counted.status});
         let expected = json!({
             "spec": {"nodeName": "n", "containers": [], "volumes": [claim]},
-            "status": {"phase": "Succeeded", "podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": "False"}]}
+            "status": {
+                "phase": "Succeeded",
+                "podIP": "10.0.0.1",
+                "conditions": [{"type": "Ready", "status": "False"}],
+            },
         });
         assert_eq!(rest, expected);
     }
@@ -140,7 +201,10 @@ mod tests {
             |_| {},
             |pod| pod.metadata.finalizers = Some(vec![TRACKING_FINALIZER.into()]),
             |pod| pod.metadata.owner_references = None,
-            |pod| (pod.status, pod.metadata.annotations) = (None, Some([("phase".into(), "Succeeded".into())].into())),
+            |pod| {
+                (pod.status, pod.metadata.annotations) =
+                    (None, Some([("phase".into(), "Succeeded".into())].into()))
+            },
         ];
         for change in changes {
             let mut full = pod(Value::Null);

@@ -15,18 +15,27 @@ pub fn strip(job: &mut Job) {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use serde_json::{Value, json};
+
+    use super::*;
 
     fn job(condition: &str, template: &Value) -> Job {
         let status = json!({"conditions": [{"type": condition, "status": "True"}]});
-        piecework_codec::from_value(json!({"spec": {"ttlSecondsAfterFinished": 5, "template": template}, "status": status})).unwrap()
+        piecework_codec::from_value(
+            json!({"spec": {"ttlSecondsAfterFinished": 5, "template": template}, "status": status}),
+        )
+        .unwrap()
     }
 
     #[test]
     fn strips_template_only_when_finished() {
         let (full, empty) = (json!({"spec": {"containers": [{"name": "main"}]}}), json!({}));
-        for (condition, expected) in [("Complete", &empty), ("Failed", &empty), ("FailureTarget", &full), ("Suspended", &full)] {
+        for (condition, expected) in [
+            ("Complete", &empty),
+            ("Failed", &empty),
+            ("FailureTarget", &full),
+            ("Suspended", &full),
+        ] {
             let mut cached = job(condition, &full);
             strip(&mut cached);
             assert_eq!(cached, job(condition, expected), "{condition}");

@@ -4,17 +4,13 @@ mod cached_pods;
 mod fallback;
 mod finished_jobs;
 
-use crate::{
-    Tasks,
-    registry::{self, OnlyMetadata},
-};
 use k8s_openapi::{
     api::{
         batch::v1::{CronJob, Job},
         coordination::v1::Lease,
         core::v1::{
-            ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota, Secret, Service,
-            ServiceAccount,
+            ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+            ResourceQuota, Secret, Service, ServiceAccount,
         },
         discovery::v1::EndpointSlice,
         policy::v1::PodDisruptionBudget,
@@ -25,9 +21,16 @@ use k8s_openapi::{
 };
 use kube::{Client, api::ListParams};
 use piecework_api::{kinds::Kind, pod};
-use piecework_client::Api;
-use piecework_client::informer::{Cache, Informer};
+use piecework_client::{
+    Api,
+    informer::{Cache, Informer},
+};
 use piecework_reconcile::{job::pods::is_settled, ownership};
+
+use crate::{
+    Tasks,
+    registry::{self, OnlyMetadata},
+};
 
 /// Index of Pods by the UID of their controlling Job, excluding counted successes.
 pub const BY_JOB: &str = "job";
@@ -43,9 +46,15 @@ pub const UNCLAIMED: &str = "";
 pub const BY_OWNER: &str = "owner";
 
 /// The bounds that an informer requires of a kind.
-pub trait Watchable: kube::Resource + Clone + piecework_codec::Codec + std::fmt::Debug + Send + Sync + 'static {}
+pub trait Watchable:
+    kube::Resource + Clone + piecework_codec::Codec + std::fmt::Debug + Send + Sync + 'static
+{
+}
 
-impl<K: kube::Resource + Clone + piecework_codec::Codec + std::fmt::Debug + Send + Sync + 'static> Watchable for K {}
+impl<K: kube::Resource + Clone + piecework_codec::Codec + std::fmt::Debug + Send + Sync + 'static>
+    Watchable for K
+{
+}
 
 /// The informer and cache of one kind.
 pub struct Watched<K> {
@@ -70,7 +79,12 @@ macro_rules! informers {
                     $($name: Watched::new(client, &mut rest),)*
                     others: rest
                         .into_iter()
-                        .map(|kind| Watched::with_api(kind, Api::all_with(client.clone(), &registry::resource(kind))))
+                        .map(
+                            |kind| Watched::with_api(
+                                kind,
+                                Api::all_with(client.clone(), &registry::resource(kind))
+                            )
+                        )
                         .collect(),
                 }
             }
@@ -124,7 +138,8 @@ where
     where
         K: kube::Resource<DynamicType = ()>,
     {
-        let index = rest.iter().position(|kind| kind.group == K::group(&()) && kind.kind == K::kind(&()));
+        let index =
+            rest.iter().position(|kind| kind.group == K::group(&()) && kind.kind == K::kind(&()));
         let kind = rest.remove(index.expect("each typed informer has a distinct served kind"));
         Self::with_api(kind, Api::all(client.clone()))
     }
@@ -149,8 +164,14 @@ fn owner_uids(meta: &ObjectMeta) -> Vec<String> {
 
 /// Returns the volume's [`BY_CLAIM_REFERENCE`] value.
 pub fn claim_reference(volume: &PersistentVolume) -> String {
-    let Some(claim) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return UNCLAIMED.to_owned() };
-    format!("{}/{}", claim.namespace.as_deref().unwrap_or_default(), claim.name.as_deref().unwrap_or_default())
+    let Some(claim) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else {
+        return UNCLAIMED.to_owned();
+    };
+    format!(
+        "{}/{}",
+        claim.namespace.as_deref().unwrap_or_default(),
+        claim.name.as_deref().unwrap_or_default()
+    )
 }
 
 impl Informers {
@@ -164,12 +185,21 @@ impl Informers {
         pods.set_decoder(fallback::decode_pod);
         pods.set_transform(cached_pods::strip);
         pods.add_index(BY_JOB, |pod: &Pod| {
-            let owner = ownership::controller(&pod.metadata).filter(|owner| owner.kind == "Job" && !is_settled(pod));
+            let owner = ownership::controller(&pod.metadata)
+                .filter(|owner| owner.kind == "Job" && !is_settled(pod));
             owner.map(|owner| owner.uid.clone()).into_iter().collect()
         });
-        pods.add_index(BY_NODE, |pod: &Pod| pod::node(pod).filter(|_| !pod::has_terminated(pod)).map(str::to_owned).into_iter().collect());
+        pods.add_index(BY_NODE, |pod: &Pod| {
+            pod::node(pod)
+                .filter(|_| !pod::has_terminated(pod))
+                .map(str::to_owned)
+                .into_iter()
+                .collect()
+        });
         pods.add_index(BY_NAMESPACE, |pod: &Pod| pod.metadata.namespace.iter().cloned().collect());
-        informers.volumes.informer.add_index(BY_CLAIM_REFERENCE, |volume: &PersistentVolume| vec![claim_reference(volume)]);
+        informers.volumes.informer.add_index(BY_CLAIM_REFERENCE, |volume: &PersistentVolume| {
+            vec![claim_reference(volume)]
+        });
         informers
     }
 

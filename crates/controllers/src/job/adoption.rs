@@ -21,7 +21,8 @@ pub fn add_indexes(informers: &mut Informers) {
     informers.jobs.informer.add_index(BY_SCOPE, |job: &Job| vec![scope(job)]);
     informers.pods.informer.add_index(BY_SCOPE, scopes);
     informers.pods.informer.add_index(UNCONTROLLED_TRACKED, |pod: &Pod| {
-        let tracked = ownership::controller(&pod.metadata).is_none() && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER);
+        let tracked = ownership::controller(&pod.metadata).is_none()
+            && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER);
         pod.metadata.namespace.iter().filter(|_| tracked).cloned().collect()
     });
 }
@@ -29,7 +30,8 @@ pub fn add_indexes(informers: &mut Informers) {
 /// Returns the Job's index value: one label of its selector, or else its namespace.
 pub fn scope(job: &Job) -> String {
     let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
-    let match_labels = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+    let match_labels =
+        job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
     // Any label is correct, but the longest value, such as a generated UID, is likely the most
     // selective.
     let label = match_labels.into_iter().flatten().max_by_key(|(_, value)| value.len());
@@ -47,7 +49,13 @@ fn scopes(pod: &Pod) -> Vec<String> {
         return Vec::new();
     }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    pod.metadata.labels.iter().flatten().map(|label| with_label(namespace, label)).chain([namespace.to_owned()]).collect()
+    pod.metadata
+        .labels
+        .iter()
+        .flatten()
+        .map(|label| with_label(namespace, label))
+        .chain([namespace.to_owned()])
+        .collect()
 }
 
 fn with_label(namespace: &str, (key, value): (&String, &String)) -> String {
@@ -77,9 +85,16 @@ mod tests {
             (labels_for("1"), "other", labels_for("1"), false),
         ];
         for (selector, namespace, labels, expected) in rows {
-            let job = json!({"metadata": {"namespace": "n"}, "spec": {"selector": {"matchLabels": selector}, "template": {}}});
+            let job = json!({
+                "metadata": {"namespace": "n"},
+                "spec": {"selector": {"matchLabels": selector}, "template": {}},
+            });
             let pod = json!({"metadata": {"namespace": namespace, "labels": labels}});
-            assert_eq!(scopes(&from_value(pod).unwrap()).contains(&scope(&from_value(job).unwrap())), expected, "{selector} {labels}");
+            assert_eq!(
+                scopes(&from_value(pod).unwrap()).contains(&scope(&from_value(job).unwrap())),
+                expected,
+                "{selector} {labels}"
+            );
         }
     }
 }

@@ -3,19 +3,16 @@
 //! Stages run in order and stop at the first failure. As an exception, Pods are still created after
 //! a finalizer removal is denied.
 
-use super::{instrumentation, new_pods::NewPods, quota_waiters, state::JobStates};
-use crate::{
-    metrics::Metrics,
-    writes::{self, WriteOutcome, FIELD_MANAGER, run_all, has_unknown_outcome, is_namespace_terminating, error_message},
-};
+use std::sync::Arc;
+
 use futures::future::join_all;
 use k8s_openapi::api::{
     batch::v1::{Job, JobStatus},
     core::v1::Pod,
 };
 use kube::{Client, api::PropagationPolicy};
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::Cache,
     metadata_only,
@@ -28,7 +25,15 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
 };
 use serde_json::json;
-use std::sync::Arc;
+
+use super::{instrumentation, new_pods::NewPods, quota_waiters, state::JobStates};
+use crate::{
+    metrics::Metrics,
+    writes::{
+        self, FIELD_MANAGER, WriteOutcome, error_message, has_unknown_outcome,
+        is_namespace_terminating, run_all,
+    },
+};
 
 /// A failure to apply a plan.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +57,8 @@ impl ApplyError {
     /// Returns the server's error if a retry would be rejected too.
     fn rejection(&self) -> Option<&kube::Error> {
         let ApplyError::Request { source, .. } = self else { return None };
-        matches!(&**source, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422)).then_some(source)
+        matches!(&**source, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422))
+            .then_some(source)
     }
 }
 
@@ -85,7 +91,14 @@ struct PlanRun<'a> {
 
 impl Applier {
     /// Creates an applier that records its writes in `states`.
-    pub fn new(client: Client, recorder: Recorder, pods: Cache<Pod>, states: JobStates, clock: Arc<dyn Clock>, metrics: Arc<Metrics>) -> Self {
+    pub fn new(
+        client: Client,
+        recorder: Recorder,
+        pods: Cache<Pod>,
+        states: JobStates,
+        clock: Arc<dyn Clock>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         Applier { client, recorder, pods, states, clock, metrics }
     }
 
@@ -123,9 +136,20 @@ impl Applier {
             // An admission webhook may permanently deny this for one Pod. As upstream, keep
             // creating Pods and block only completion. The Pods being replaced are already recorded
             // in the status.
-            if let Some(rejection) = outcome.as_ref().err().filter(|_| removes_finalizers).and_then(ApplyError::rejection) {
-                run.publish_event(EventType::Warning, "FailedRemoveFinalizer", format!("Error removing a finalizer: {}", error_message(rejection)));
-                if let Some((_, creations)) = stages.find(|(_, stage)| matches!(stage, Stage::CreatePods(_))) {
+            if let Some(rejection) = outcome
+                .as_ref()
+                .err()
+                .filter(|_| removes_finalizers)
+                .and_then(ApplyError::rejection)
+            {
+                run.publish_event(
+                    EventType::Warning,
+                    "FailedRemoveFinalizer",
+                    format!("Error removing a finalizer: {}", error_message(rejection)),
+                );
+                if let Some((_, creations)) =
+                    stages.find(|(_, stage)| matches!(stage, Stage::CreatePods(_)))
+                {
                     run.apply_stage(creations).await?;
                 }
             }
@@ -168,7 +192,12 @@ impl PlanRun<'_> {
     }
 
     fn publish_event(&self, event_type: EventType, reason: &str, message: String) {
-        let note = EventNote { object: object_reference(self.latest_job()), event_type, reason: reason.to_owned(), message };
+        let note = EventNote {
+            object: object_reference(self.latest_job()),
+            event_type,
+            reason: reason.to_owned(),
+            message,
+        };
         self.applier.recorder.publish(note);
     }
 
@@ -194,47 +223,75 @@ impl PlanRun<'_> {
         match stage {
             Stage::ReleasePods(pods) => {
                 let owner = [self.uid.clone()];
-                let requests = pods.iter().map(|pod| writes::drop_owners(&self.pods, pod, &owner, &[TRACKING_FINALIZER]));
+                let requests = pods
+                    .iter()
+                    .map(|pod| writes::drop_owners(&self.pods, pod, &owner, &[TRACKING_FINALIZER]));
                 run_all(requests.collect()).await.map_err(request_error("release a Pod"))
             }
             Stage::AdoptPods(pods) => self.adopt(&pods).await,
-            Stage::DeletePods { pods, uncounted } => run_all(pods.iter().map(|pod| self.delete(pod, uncounted)).collect()).await,
+            Stage::DeletePods { pods, uncounted } => {
+                run_all(pods.iter().map(|pod| self.delete(pod, uncounted)).collect()).await
+            }
             Stage::WriteStatus(write) => self.write_status(*write).await,
-            Stage::RemoveFinalizers(pods) => run_all(pods.iter().map(|pod| self.remove_finalizer(pod, false)).collect()).await,
+            Stage::RemoveFinalizers(pods) => {
+                run_all(pods.iter().map(|pod| self.remove_finalizer(pod, false)).collect()).await
+            }
             Stage::CreatePods(_) => self.create().await,
         }
     }
 
     async fn adopt(&self, pods: &[ObjectRef]) -> Result<(), ApplyError> {
         let name = self.job.metadata.name.as_deref().unwrap_or_default();
-        let fresh = self.jobs.get_opt(name).await.map_err(request_error("read the Job before adopting"))?;
-        if !fresh.is_some_and(|fresh| ownership::uid(&fresh.metadata) == self.uid && fresh.metadata.deletion_timestamp.is_none()) {
+        let fresh =
+            self.jobs.get_opt(name).await.map_err(request_error("read the Job before adopting"))?;
+        if !fresh.is_some_and(|fresh| {
+            ownership::uid(&fresh.metadata) == self.uid
+                && fresh.metadata.deletion_timestamp.is_none()
+        }) {
             return Err(ApplyError::JobChanged);
         }
         let owner = claim::owner_reference(self.job);
         let adopt = |pod: &ObjectRef| {
-            let document = json!({"metadata": {
-                "uid": pod.uid, "resourceVersion": pod.resource_version, "ownerReferences": [owner], "finalizers": [TRACKING_FINALIZER]}});
+            let document = json!({
+                "metadata": {
+                    "uid": pod.uid,
+                    "resourceVersion": pod.resource_version,
+                    "ownerReferences": [owner],
+                    "finalizers": [TRACKING_FINALIZER],
+                },
+            });
             let (api, name) = (self.pods.clone(), pod.name.clone());
             async move { patch::<Pod>(&api, &name, FIELD_MANAGER, &Patch::Strategic(document)).await }
         };
         run_all(pods.iter().map(adopt).collect()).await.map_err(request_error("adopt a Pod"))
     }
 
-    async fn remove_finalizer(&self, pod: &ObjectRef, if_unchanged: bool) -> Result<(), ApplyError> {
-        let stored =
-            writes::remove_finalizer(&self.pods, pod, TRACKING_FINALIZER, if_unchanged).await.map_err(request_error("remove a finalizer"))?;
+    async fn remove_finalizer(
+        &self,
+        pod: &ObjectRef,
+        if_unchanged: bool,
+    ) -> Result<(), ApplyError> {
+        let stored = writes::remove_finalizer(&self.pods, pod, TRACKING_FINALIZER, if_unchanged)
+            .await
+            .map_err(request_error("remove a finalizer"))?;
         let already_observed = || {
             let Some(cached) = self.cached_pod(pod) else { return true };
-            let written = stored.as_ref().and_then(|stored| stored.resource_version.as_ref()?.parse().ok());
+            let written =
+                stored.as_ref().and_then(|stored| stored.resource_version.as_ref()?.parse().ok());
             // Removing the last finalizer deletes the Pod without a new version, so the response
             // matches the cached Pod that still has the finalizer. Treating that as observed would
             // count the Pod twice.
             let tracked = ownership::has_finalizer(&cached.metadata, TRACKING_FINALIZER);
             let versions = ownership::revision(&cached.metadata).zip(written);
-            versions.is_some_and(|(cached, written)| cached > written || (cached == written && !tracked))
+            versions.is_some_and(|(cached, written)| {
+                cached > written || (cached == written && !tracked)
+            })
         };
-        self.applier.states.record_unless(&self.uid, Observation::FinalizerRemoved { pod_uid: pod.uid.clone() }, already_observed);
+        self.applier.states.record_unless(
+            &self.uid,
+            Observation::FinalizerRemoved { pod_uid: pod.uid.clone() },
+            already_observed,
+        );
         Ok(())
     }
 
@@ -242,18 +299,29 @@ impl PlanRun<'_> {
         let pod_uid = pod.uid.clone();
         // If the cache already shows a deletion by another client, the expectation would never be
         // met.
-        let already_observed = || self.cached_pod(pod).is_none_or(|cached| cached.metadata.deletion_timestamp.is_some());
-        let fact = Observation::DeletionRequested { pod_uid: pod_uid.clone(), at: self.applier.clock.now() };
+        let already_observed = || {
+            self.cached_pod(pod).is_none_or(|cached| cached.metadata.deletion_timestamp.is_some())
+        };
+        let fact = Observation::DeletionRequested {
+            pod_uid: pod_uid.clone(),
+            at: self.applier.clock.now(),
+        };
         self.applier.states.record_unless(&self.uid, fact, already_observed);
         let outcome = async {
             if uncounted {
                 self.remove_finalizer(pod, true).await?;
             }
-            writes::delete(&self.pods, pod, PropagationPolicy::Background).await.map_err(request_error("delete a Pod"))
+            writes::delete(&self.pods, pod, PropagationPolicy::Background)
+                .await
+                .map_err(request_error("delete a Pod"))
         };
         match outcome.await {
             Ok(WriteOutcome::Applied) => {
-                self.publish_event(EventType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", pod.name));
+                self.publish_event(
+                    EventType::Normal,
+                    "SuccessfulDelete",
+                    format!("Deleted pod: {}", pod.name),
+                );
                 Ok(())
             }
             Ok(WriteOutcome::AlreadyDeleted) => {
@@ -266,7 +334,11 @@ impl PlanRun<'_> {
                 if let ApplyError::Request { source, .. } = &error
                     && !is_conflict(source)
                 {
-                    self.publish_event(EventType::Warning, "FailedDelete", format!("Error deleting: {}", error_message(source)));
+                    self.publish_event(
+                        EventType::Warning,
+                        "FailedDelete",
+                        format!("Error deleting: {}", error_message(source)),
+                    );
                 }
                 Err(error)
             }
@@ -275,21 +347,38 @@ impl PlanRun<'_> {
 
     async fn write_status(&mut self, write: StatusWrite) -> Result<(), ApplyError> {
         // Omit the spec, which status updates ignore.
-        let mut update = Job { metadata: self.latest_job().metadata.clone(), spec: None, status: Some(write.status) };
+        let mut update = Job {
+            metadata: self.latest_job().metadata.clone(),
+            spec: None,
+            status: Some(write.status),
+        };
         update.metadata.managed_fields = None;
         let mut result = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &update).await;
         if result.as_ref().is_err_and(requires_success_policy) {
-            if let Some(conditions) = update.status.as_mut().and_then(|status| status.conditions.as_mut()) {
+            if let Some(conditions) =
+                update.status.as_mut().and_then(|status| status.conditions.as_mut())
+            {
                 conditions.retain(|condition| condition.type_ != SUCCESS_CRITERIA_MET);
             }
             result = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &update).await;
         }
-        update.metadata.resource_version = result.map_err(request_error("write the status"))?.resource_version;
-        instrumentation::record_status_write(&self.applier.metrics, self.job, [self.status(), update.status.as_ref()], write.terminal);
+        update.metadata.resource_version =
+            result.map_err(request_error("write the status"))?.resource_version;
+        instrumentation::record_status_write(
+            &self.applier.metrics,
+            self.job,
+            [self.status(), update.status.as_ref()],
+            write.terminal,
+        );
         self.written = Some(update);
         self.record(Observation::StatusWritten {
             job_uid: self.uid.clone(),
-            resource_version: self.latest_job().metadata.resource_version.clone().unwrap_or_default(),
+            resource_version: self
+                .latest_job()
+                .metadata
+                .resource_version
+                .clone()
+                .unwrap_or_default(),
             backoff: write.backoff,
             terminal: write.terminal,
             at: self.applier.clock.now(),
@@ -300,48 +389,85 @@ impl PlanRun<'_> {
     async fn create(&mut self) -> Result<(), ApplyError> {
         let NewPods { bodies, has_unlabeled, has_retries } = std::mem::take(&mut self.new_pods);
         if has_unlabeled {
-            self.publish_event(EventType::Warning, "FailedCreate", format!("Error creating: {}", ApplyError::NoLabels));
+            self.publish_event(
+                EventType::Warning,
+                "FailedCreate",
+                format!("Error creating: {}", ApplyError::NoLabels),
+            );
             self.record(Observation::CreationsFailed { count: 0 });
             return Err(ApplyError::NoLabels);
         }
         let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let was_rejected = self.applier.states.was_rejected(&self.uid);
-        self.record(Observation::CreationsRequested { count: to_u32(bodies.len()), at: self.applier.clock.now() });
+        self.record(Observation::CreationsRequested {
+            count: to_u32(bodies.len()),
+            at: self.applier.clock.now(),
+        });
         // Upstream starts with one Pod and doubles the batch, so that a rejection costs one
         // request. Existing Pods show that creation works, so start with their number unless the
         // last attempt was rejected.
         let status = self.status();
-        let initial_batch = status.map_or(0, |status| status.active.unwrap_or(0).saturating_add(status.succeeded.unwrap_or(0)));
-        let uncounted = status.and_then(|status| status.uncounted_terminated_pods.as_ref()?.succeeded.as_ref()).map_or(0, Vec::len);
+        let initial_batch = status.map_or(0, |status| {
+            status.active.unwrap_or(0).saturating_add(status.succeeded.unwrap_or(0))
+        });
+        let uncounted = status
+            .and_then(|status| status.uncounted_terminated_pods.as_ref()?.succeeded.as_ref())
+            .map_or(0, Vec::len);
         let reason = instrumentation::creation_reason(self.job, status, has_retries);
-        let initial_batch = if was_rejected { 0 } else { usize::try_from(initial_batch).unwrap_or(0).saturating_add(uncounted).max(1) };
+        let initial_batch = if was_rejected {
+            0
+        } else {
+            usize::try_from(initial_batch).unwrap_or(0).saturating_add(uncounted).max(1)
+        };
         let (mut remaining, mut created) = (bodies.into_iter(), 0);
         while remaining.len() > 0 {
             let batch_size = initial_batch.saturating_add(created).clamp(1, remaining.len());
-            let requests = remaining.by_ref().take(batch_size).map(|pod| metadata_only::create_encoded(&self.pods, FIELD_MANAGER, pod));
+            let requests = remaining
+                .by_ref()
+                .take(batch_size)
+                .map(|pod| metadata_only::create_encoded(&self.pods, FIELD_MANAGER, pod));
             let outcomes = join_all(requests).await;
             let mut failed = Vec::new();
             for outcome in outcomes {
                 match outcome {
-                    Ok(pod) => self.publish_event(EventType::Normal, "SuccessfulCreate", format!("Created pod: {}", pod.name.unwrap_or_default())),
+                    Ok(pod) => self.publish_event(
+                        EventType::Normal,
+                        "SuccessfulCreate",
+                        format!("Created pod: {}", pod.name.unwrap_or_default()),
+                    ),
                     Err(error) => failed.push(error),
                 }
             }
             let count = failed.len();
             created += batch_size - count;
-            self.applier.metrics.record_pod_creations(reason, (batch_size - count) as u64, count as u64);
+            self.applier.metrics.record_pod_creations(
+                reason,
+                (batch_size - count) as u64,
+                count as u64,
+            );
             let unconfirmed = failed.iter().filter(|error| has_unknown_outcome(error)).count();
             if let Some(error) = failed.into_iter().next() {
-                self.record(Observation::CreationsFailed { count: to_u32(count - unconfirmed + remaining.len()) });
+                self.record(Observation::CreationsFailed {
+                    count: to_u32(count - unconfirmed + remaining.len()),
+                });
                 if unconfirmed > 0 {
-                    self.record(Observation::CreationsUncertain { count: to_u32(unconfirmed), at: self.applier.clock.now() });
+                    self.record(Observation::CreationsUncertain {
+                        count: to_u32(unconfirmed),
+                        at: self.applier.clock.now(),
+                    });
                 }
                 if is_namespace_terminating(&error) {
                     return Err(ApplyError::NamespaceTerminating);
                 }
-                self.publish_event(EventType::Warning, "FailedCreate", format!("Error creating: {}", error_message(&error)));
+                self.publish_event(
+                    EventType::Warning,
+                    "FailedCreate",
+                    format!("Error creating: {}", error_message(&error)),
+                );
                 return Err(match quota_waiters::parse_shortage(&error) {
-                    Some(shortage) => ApplyError::QuotaExceeded { shortage, made_progress: created > 0 },
+                    Some(shortage) => {
+                        ApplyError::QuotaExceeded { shortage, made_progress: created > 0 }
+                    }
                     None => request_error("create a Pod")(error),
                 });
             }
@@ -354,5 +480,6 @@ impl PlanRun<'_> {
 /// and lets other Jobs complete without it.
 fn requires_success_policy(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
-    status.code == 422 && status.message.contains("SuccessCriteriaMet=True for Job without SuccessPolicy")
+    status.code == 422
+        && status.message.contains("SuccessCriteriaMet=True for Job without SuccessPolicy")
 }

@@ -22,13 +22,8 @@ mod quota_waiters;
 mod service_accounts;
 mod state;
 
-use crate::{
-    Options, Scope, Tasks,
-    informers::{BY_JOB, Informers},
-    limits,
-    metrics::Metrics,
-    worker::{Requeue, RETRY, run_worker},
-};
+use std::{sync::Arc, time::Duration};
+
 use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
 use applier::{Applier, ApplyError};
 use jiff::{SignedDuration, Timestamp};
@@ -48,13 +43,26 @@ use piecework_reconcile::{
 };
 use quota_waiters::QuotaWaiters;
 use state::JobStates;
-use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
+
+use crate::{
+    Options, Scope, Tasks,
+    informers::{BY_JOB, Informers},
+    limits,
+    metrics::Metrics,
+    worker::{RETRY, Requeue, run_worker},
+};
 
 /// Source component of the Job controller's Events (spec/jobs.md 5.1).
 pub const COMPONENT: &str = "job-controller";
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, options: &Options, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    options: &Options,
+    tasks: &mut Tasks,
+) {
     let cap = SignedDuration::try_from(options.job_backoff_cap).unwrap_or(SignedDuration::MAX);
     let (managed_by, unmanaged) = match &options.scope {
         Scope::Everything | Scope::Workloads => (BUILTIN_MANAGER.to_owned(), true),
@@ -63,7 +71,9 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     let settings = Settings { backoff_cap: cap, managed_by, unmanaged, ..Settings::default() };
     let states = JobStates::new(settings.clone());
     let cached = informers.jobs.cache.clone();
-    let queue = Workqueue::fair(RETRY, move |key: &String| cached.get(key).map(|job| flow(&job)).unwrap_or_default());
+    let queue = Workqueue::fair(RETRY, move |key: &String| {
+        cached.get(key).map(|job| flow(&job)).unwrap_or_default()
+    });
     let orphan_queue: Workqueue<String> = Workqueue::new(RETRY);
     // Reset the expectation timers first, so that requeued Jobs still wait for their new Pods.
     tasks.on_clock_jump({
@@ -85,7 +95,14 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         pods: pods.clone(),
         states: states.clone(),
         clock: clock.clone(),
-        applier: Applier::new(client.clone(), recorder, pods.clone(), states, clock.clone(), metrics.clone()),
+        applier: Applier::new(
+            client.clone(),
+            recorder,
+            pods.clone(),
+            states,
+            clock.clone(),
+            metrics.clone(),
+        ),
         metrics,
         quota_waiters,
         queue: queue.clone(),
@@ -97,7 +114,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
             run_worker(queue, "job", |key| controller.sync(key)).await;
         });
     }
-    let orphans = Arc::new(orphans::OrphanController { client: client.clone(), jobs, pods, settings });
+    let orphans =
+        Arc::new(orphans::OrphanController { client: client.clone(), jobs, pods, settings });
     for _ in 0..limits::ORPHAN_WORKERS {
         let (orphans, orphan_queue) = (orphans.clone(), orphan_queue.clone());
         tasks.spawn(async move {
@@ -110,7 +128,10 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 /// Queues Jobs fairly by namespace and then by priority class, so that a burst delays only its own
 /// flow.
 fn flow(job: &Job) -> Flow {
-    let class = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()?.priority_class_name.as_deref());
+    let class = job
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.template.spec.as_ref()?.priority_class_name.as_deref());
     [flow_id(&job.metadata.namespace), flow_id(class)]
 }
 
@@ -146,10 +167,14 @@ impl JobController {
             self.states.forget(ownership::uid(&job.metadata));
             return Ok(Requeue::No);
         }
-        let pods = self.pods.by_indexes([(BY_JOB, ownership::uid(&job.metadata)), (BY_SCOPE, &adoption::scope(&job))]);
+        let pods = self.pods.by_indexes([
+            (BY_JOB, ownership::uid(&job.metadata)),
+            (BY_SCOPE, &adoption::scope(&job)),
+        ]);
         let (now, start) = (self.clock.now(), Instant::now());
         let quota_delay = self.quota_waiters.begin(&key);
-        state.quota_blocked_until = quota_delay.map(|remaining| now.saturating_add(remaining).unwrap_or(Timestamp::MAX));
+        state.quota_blocked_until =
+            quota_delay.map(|remaining| now.saturating_add(remaining).unwrap_or(Timestamp::MAX));
         state.is_under_load = self.queue.in_progress() >= limits::HIGH_LOAD_JOBS;
         let plan = reconcile(&job, &pods, &state, now);
         let record_metrics = instrumentation::should_record_sync(&job, &state.settings);
@@ -157,7 +182,8 @@ impl JobController {
             self.metrics.record_stale_sync();
         }
         let action = instrumentation::action(&plan, state.postponed_until(&job, now).is_some());
-        let (requeue, min_duration) = (Requeue::at(plan.requeue_at, now), pacing::min_sync_duration(pods.len()));
+        let (requeue, min_duration) =
+            (Requeue::at(plan.requeue_at, now), pacing::min_sync_duration(pods.len()));
         drop(pods);
         let outcome = self.applier.apply(&job, plan).await;
         if let Err(ApplyError::QuotaExceeded { shortage, made_progress }) = &outcome {
@@ -169,7 +195,12 @@ impl JobController {
             return Ok(Requeue::No);
         }
         if record_metrics {
-            self.metrics.record_job_sync(instrumentation::completion_mode(&job), outcome.is_ok(), action, start.elapsed());
+            self.metrics.record_job_sync(
+                instrumentation::completion_mode(&job),
+                outcome.is_ok(),
+                action,
+                start.elapsed(),
+            );
         }
         if let Some(min_duration) = min_duration {
             tokio::time::sleep_until(start + min_duration).await;
@@ -200,7 +231,8 @@ fn watch_jobs(
     quota_waiters: &QuotaWaiters,
     metrics: &Arc<Metrics>,
 ) {
-    let (queue, orphan_queue, states, metrics) = (queue.clone(), orphan_queue.clone(), states.clone(), metrics.clone());
+    let (queue, orphan_queue, states, metrics) =
+        (queue.clone(), orphan_queue.clone(), states.clone(), metrics.clone());
     let quota_waiters = quota_waiters.clone();
     let pods = informers.pods.cache.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
@@ -208,7 +240,11 @@ fn watch_jobs(
         let uid = ownership::uid(&job.metadata);
         let is_deleted = matches!(delta, Delta::Deleted(_));
         if let Delta::Added(job) = delta
-            && let Some(manager) = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).filter(|manager| *manager != BUILTIN_MANAGER)
+            && let Some(manager) = job
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.managed_by.as_deref())
+                .filter(|manager| *manager != BUILTIN_MANAGER)
         {
             metrics.record_external_job(manager);
         }
@@ -224,7 +260,10 @@ fn watch_jobs(
         }
         if is_deleted || conditions::is_finished(job) {
             // Include Pods without a controller, which this Job might have adopted.
-            let uncontrolled = pods.by_index(UNCONTROLLED_TRACKED, job.metadata.namespace.as_deref().unwrap_or_default());
+            let uncontrolled = pods.by_index(
+                UNCONTROLLED_TRACKED,
+                job.metadata.namespace.as_deref().unwrap_or_default(),
+            );
             for pod in pods.by_index(BY_JOB, uid).into_iter().chain(uncontrolled) {
                 if ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
                     orphan_queue.add(object_key(&pod.metadata));
@@ -243,23 +282,42 @@ fn watch_pods(
     clock: &Arc<dyn Clock>,
     metrics: &Arc<Metrics>,
 ) {
-    let (queue, orphan_queue, states, clock) = (queue.clone(), orphan_queue.clone(), states.clone(), clock.clone());
+    let (queue, orphan_queue, states, clock) =
+        (queue.clone(), orphan_queue.clone(), states.clone(), clock.clone());
     let metrics = metrics.clone();
     let jobs = informers.jobs.cache.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         let (old, new) = delta.old_and_new();
         let now = clock.now();
-        let mut owners: Vec<_> = [old, new].into_iter().flatten().filter_map(|pod| ownership::controller(&pod.metadata)).collect();
+        let mut owners: Vec<_> = [old, new]
+            .into_iter()
+            .flatten()
+            .filter_map(|pod| ownership::controller(&pod.metadata))
+            .collect();
         owners.dedup();
         if owners.iter().any(|owner| owner.kind == "Job") {
-            instrumentation::record_pod_change(&metrics, old.map(Arc::as_ref), new.map(Arc::as_ref));
+            instrumentation::record_pod_change(
+                &metrics,
+                old.map(Arc::as_ref),
+                new.map(Arc::as_ref),
+            );
         }
         for owner in owners.into_iter().filter(|owner| owner.kind == "Job") {
-            states.record_all(&owner.uid, observations(old.map(Arc::as_ref), new.map(Arc::as_ref), now));
+            states.record_all(
+                &owner.uid,
+                observations(old.map(Arc::as_ref), new.map(Arc::as_ref), now),
+            );
             let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
             let key = format!("{namespace}/{}", owner.name);
-            if let Some(job) = jobs.get(&key).filter(|job| ownership::uid(&job.metadata) == owner.uid) {
-                instrumentation::record_policy_match(&metrics, &job, old.map(Arc::as_ref), new.map(Arc::as_ref));
+            if let Some(job) =
+                jobs.get(&key).filter(|job| ownership::uid(&job.metadata) == owner.uid)
+            {
+                instrumentation::record_policy_match(
+                    &metrics,
+                    &job,
+                    old.map(Arc::as_ref),
+                    new.map(Arc::as_ref),
+                );
                 queue.add(key);
             }
         }
@@ -270,7 +328,8 @@ fn watch_pods(
                 queue.add(object_key(&job.metadata));
             }
         }
-        if ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) && !has_live_job(&jobs, pod) {
+        if ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) && !has_live_job(&jobs, pod)
+        {
             orphan_queue.add(object_key(&pod.metadata));
         }
     });
@@ -280,5 +339,7 @@ fn watch_pods(
 fn has_live_job(jobs: &Cache<Job>, pod: &Pod) -> bool {
     let Some(owner) = ownership::controller(&pod.metadata) else { return false };
     let key = format!("{}/{}", pod.metadata.namespace.as_deref().unwrap_or_default(), owner.name);
-    jobs.get(&key).is_some_and(|job| ownership::uid(&job.metadata) == owner.uid && !conditions::is_finished(&job))
+    jobs.get(&key).is_some_and(|job| {
+        ownership::uid(&job.metadata) == owner.uid && !conditions::is_finished(&job)
+    })
 }

@@ -48,15 +48,25 @@ mod tests {
 
     #[test]
     fn take_leaves_empty_stage() {
-        let failures = |count| json!({"labels": {"a": "b"}, "annotations": {"batch.kubernetes.io/job-index-failure-count": count}});
-        for (metadata, has_unlabeled, has_retries) in [(failures("0"), false, false), (failures("1"), false, true), (json!({}), true, false)]
+        let failures = |count| {
+            json!({
+                "labels": {"a": "b"},
+                "annotations": {"batch.kubernetes.io/job-index-failure-count": count},
+            })
+        };
+        for (metadata, has_unlabeled, has_retries) in
+            [(failures("0"), false, false), (failures("1"), false, true), (json!({}), true, false)]
         {
             let pods = [json!({"metadata": metadata}), json!({"metadata": failures("0")})]
                 .map(|pod| piecework_codec::from_value(pod).unwrap())
                 .to_vec();
             let mut plan = Plan { stages: vec![Stage::CreatePods(pods)], ..Plan::default() };
             let new = NewPods::take(&mut plan).unwrap();
-            assert_eq!((new.bodies.len(), new.has_unlabeled, new.has_retries), (2, has_unlabeled, has_retries), "{metadata}");
+            assert_eq!(
+                (new.bodies.len(), new.has_unlabeled, new.has_retries),
+                (2, has_unlabeled, has_retries),
+                "{metadata}"
+            );
             assert!(matches!(&plan.stages[..], [Stage::CreatePods(pods)] if pods.capacity() == 0));
         }
     }

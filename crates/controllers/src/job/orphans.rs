@@ -1,16 +1,15 @@
 //! Removes the tracking finalizer from Pods that no Job will count (spec/jobs.md 4.12).
 
-use super::adoption;
-use crate::{worker::Requeue, writes};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
-use piecework_client::Api;
-use piecework_client::informer::Cache;
-use piecework_client::path::find;
+use piecework_client::{Api, informer::Cache, path::find};
 use piecework_reconcile::{
     job::{Settings, orphan},
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
 };
+
+use super::adoption;
+use crate::{worker::Requeue, writes};
 
 /// Syncs tracked Pods whose Job is missing or finished.
 pub struct OrphanController {
@@ -33,7 +32,11 @@ impl OrphanController {
     ///
     /// Fails if the Job lookup or the patch fails.
     pub async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
-        let Some(pod) = self.pods.get(&key).filter(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)) else {
+        let Some(pod) = self
+            .pods
+            .get(&key)
+            .filter(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER))
+        else {
             return Ok(Requeue::No);
         };
         // The Job may have reached the cache after the Pod.
@@ -42,15 +45,28 @@ impl OrphanController {
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let job = match ownership::controller(&pod.metadata) {
-            Some(owner) if owner.kind == "Job" => find(&Api::<Job>::namespaced(self.client.clone(), namespace), &owner.name).await?,
+            Some(owner) if owner.kind == "Job" => {
+                find(&Api::<Job>::namespaced(self.client.clone(), namespace), &owner.name).await?
+            }
             _ => None,
         };
         let candidates = adoption::candidates(&self.jobs, &pod);
-        if orphan::should_remove_finalizer(&pod, job.as_ref(), candidates.iter().map(AsRef::as_ref), &self.settings) {
+        if orphan::should_remove_finalizer(
+            &pod,
+            job.as_ref(),
+            candidates.iter().map(AsRef::as_ref),
+            &self.settings,
+        ) {
             let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
             // A live Pod may be adopted concurrently, and its new Job would need the finalizer.
             let if_unchanged = pod.metadata.deletion_timestamp.is_none();
-            writes::remove_finalizer(&pods, &ObjectRef::from_meta(&pod.metadata), TRACKING_FINALIZER, if_unchanged).await?;
+            writes::remove_finalizer(
+                &pods,
+                &ObjectRef::from_meta(&pod.metadata),
+                TRACKING_FINALIZER,
+                if_unchanged,
+            )
+            .await?;
         }
         Ok(Requeue::No)
     }

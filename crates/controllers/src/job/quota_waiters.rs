@@ -3,16 +3,18 @@
 //! Freed quota wakes only the longest-waiting Job, which wakes the next one if it succeeds. Each
 //! Job also retries after a backoff, so a missed wakeup only causes a delay.
 
-use crate::{Scope, informers::Informers, limits::RETRY_CAP, quota, worker::RETRY};
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
-use piecework_client::{informer::Delta, workqueue::Workqueue};
-use piecework_reconcile::job::pods::has_terminated;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
+
+use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
+use piecework_client::{informer::Delta, workqueue::Workqueue};
+use piecework_reconcile::job::pods::has_terminated;
 use tokio::time::Instant;
+
+use crate::{Scope, informers::Informers, limits::RETRY_CAP, quota, worker::RETRY};
 
 /// A Job that is waiting for quota.
 #[derive(Debug)]
@@ -65,18 +67,38 @@ impl WaitList {
     }
 
     /// Records a rejection and returns the Jobs to wake.
-    fn join(&mut self, key: &str, shortage: &str, made_progress: bool, now: Instant) -> Vec<String> {
+    fn join(
+        &mut self,
+        key: &str,
+        shortage: &str,
+        made_progress: bool,
+        now: Instant,
+    ) -> Vec<String> {
         // A Job that created some Pods moves to the back.
         let previous = self.take(key).filter(|_| !made_progress);
-        let (position, rejections) = previous.map_or((self.next_position, 0), |previous| (previous.position, previous.rejections));
+        let (position, rejections) = previous
+            .map_or((self.next_position, 0), |previous| (previous.position, previous.rejections));
         self.next_position += 1;
         // Back off longer with more waiters, since the first success wakes the next Job anyway.
-        let others: usize = in_namespace(&mut self.groups, namespace(key)).map(|group| group.asleep.len() + group.awake).sum();
-        let delay = RETRY.delay(rejections).saturating_mul(u32::try_from(others + 1).unwrap_or(u32::MAX)).min(RETRY_CAP);
+        let others: usize = in_namespace(&mut self.groups, namespace(key))
+            .map(|group| group.asleep.len() + group.awake)
+            .sum();
+        let delay = RETRY
+            .delay(rejections)
+            .saturating_mul(u32::try_from(others + 1).unwrap_or(u32::MAX))
+            .min(RETRY_CAP);
         let shortage = format!("{}/{shortage}", namespace(key));
         // One retry per group is enough.
         let group_is_retrying = self.groups.get(&shortage).is_some_and(|group| group.awake > 0);
-        self.put(key, Waiter { position, shortage, rejections: rejections.saturating_add(1), retry_at: Some(now + delay) });
+        self.put(
+            key,
+            Waiter {
+                position,
+                shortage,
+                rejections: rejections.saturating_add(1),
+                retry_at: Some(now + delay),
+            },
+        );
         let freed_during_sync = self.syncing.remove(key) == Some(true);
         if !freed_during_sync || group_is_retrying {
             return Vec::new();
@@ -101,7 +123,9 @@ impl WaitList {
 
     /// Wakes the longest-waiting Job of each group.
     fn wake(&mut self, namespace: &str) -> Vec<String> {
-        let woken: Vec<String> = in_namespace(&mut self.groups, namespace).filter_map(|group| group.asleep.values().next().cloned()).collect();
+        let woken: Vec<String> = in_namespace(&mut self.groups, namespace)
+            .filter_map(|group| group.asleep.values().next().cloned())
+            .collect();
         woken.iter().for_each(|key| self.retry(key));
         woken
     }
@@ -142,9 +166,14 @@ fn namespace(key: &str) -> &str {
 }
 
 /// Iterates over the values whose keys are in `namespace`.
-fn in_namespace<'a, T>(map: &'a mut BTreeMap<String, T>, namespace: &str) -> impl Iterator<Item = &'a mut T> + use<'a, T> {
+fn in_namespace<'a, T>(
+    map: &'a mut BTreeMap<String, T>,
+    namespace: &str,
+) -> impl Iterator<Item = &'a mut T> + use<'a, T> {
     let prefix = format!("{namespace}/");
-    map.range_mut(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, value)| value)
+    map.range_mut(prefix.clone()..)
+        .take_while(move |(key, _)| key.starts_with(&prefix))
+        .map(|(_, value)| value)
 }
 
 /// A shared handle to the wait list that enqueues the Jobs it wakes.
@@ -205,14 +234,18 @@ impl QuotaWaiters {
             informers.quotas.informer.add_handler(move |delta: &Delta<ResourceQuota>| {
                 if quota::has_more_capacity(delta) {
                     // A raised limit wakes all waiters. Each is woken once, so the loop terminates.
-                    while waiters.quota_freed(delta.object().metadata.namespace.as_deref()) && quota::is_raised(delta) {}
+                    while waiters.quota_freed(delta.object().metadata.namespace.as_deref())
+                        && quota::is_raised(delta)
+                    {}
                 }
             });
         } else {
             // Quotas are not watched in this scope, so assume that a finished Pod frees some.
             informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
                 let (old, new) = delta.old_and_new();
-                if old.is_some_and(|pod| !has_terminated(pod)) && new.is_none_or(|pod| has_terminated(pod)) {
+                if old.is_some_and(|pod| !has_terminated(pod))
+                    && new.is_none_or(|pod| has_terminated(pod))
+                {
                     waiters.quota_freed(delta.object().metadata.namespace.as_deref());
                 }
             });
@@ -224,7 +257,8 @@ impl QuotaWaiters {
 /// other errors.
 pub fn parse_shortage(error: &kube::Error) -> Option<String> {
     let kube::Error::Api(status) = error else { return None };
-    let (_, quota) = status.message.split_once("exceeded quota: ").filter(|_| status.reason == "Forbidden")?;
+    let (_, quota) =
+        status.message.split_once("exceeded quota: ").filter(|_| status.reason == "Forbidden")?;
     Some(quota.split_once(", used: ").map_or(quota, |(requested, _)| requested).to_owned())
 }
 

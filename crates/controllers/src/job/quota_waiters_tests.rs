@@ -1,8 +1,9 @@
 //! Tests for the wakeup order and backoff of the quota wait list.
 #![allow(clippy::unwrap_used)]
 
-use super::*;
 use kube::core::Status;
+
+use super::*;
 
 /// Builds a list in which `jobs` were rejected in order.
 fn wait_list(jobs: &[&str], now: Instant) -> WaitList {
@@ -23,12 +24,18 @@ fn wakes_longest_waiting_job() {
     assert_eq!(list.begin("n/b", now), None);
     assert_eq!(list.leave("n/b"), ["n/a"], "a success should wake the next Job");
     assert_eq!(list.begin("n/a", now), None);
-    assert!(list.join("n/a", "q, requested: pods=1", false, now).is_empty(), "a rejection should wake no Job");
+    assert!(
+        list.join("n/a", "q, requested: pods=1", false, now).is_empty(),
+        "a rejection should wake no Job"
+    );
     assert!(list.begin("n/a", now).is_some());
     for key in ["n/a", "n-2/a", "m/a"] {
         assert!(list.leave(key).is_empty(), "{key} was not woken");
     }
-    assert!(list.waiters.is_empty() && list.groups.is_empty() && list.syncing.is_empty(), "no state should remain");
+    assert!(
+        list.waiters.is_empty() && list.groups.is_empty() && list.syncing.is_empty(),
+        "no state should remain"
+    );
 }
 
 #[test]
@@ -132,8 +139,11 @@ fn rejections_are_linear_in_jobs() {
 
 #[test]
 fn parses_shortage_from_quota_errors() {
-    let parse = |message: &str, reason: &str| parse_shortage(&kube::Error::Api(Status::failure(message, reason).with_code(403).boxed()));
-    let message = "pods \"a-\" is forbidden: exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2";
+    let parse = |message: &str, reason: &str| {
+        parse_shortage(&kube::Error::Api(Status::failure(message, reason).with_code(403).boxed()))
+    };
+    let message = "pods \"a-\" is forbidden: exceeded quota: few, requested: pods=1, used: \
+         pods=2, limited: pods=2";
     assert_eq!(parse(message, "Forbidden").as_deref(), Some("few, requested: pods=1"));
     assert_eq!(parse(message, "Conflict"), None);
     assert_eq!(parse("pods \"a-\" is forbidden: no such account", "Forbidden"), None);

@@ -2,7 +2,6 @@
 //!
 //! Pod creation fails until the account exists. This only shortens the normal retry backoff.
 
-use crate::informers::Informers;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ServiceAccount};
 use piecework_client::{
     informer::{Delta, object_key},
@@ -10,16 +9,22 @@ use piecework_client::{
 };
 use piecework_reconcile::job::conditions;
 
+use crate::informers::Informers;
+
 /// Index of unfinished Jobs by the `namespace/name` of their ServiceAccount.
 const BY_ACCOUNT: &str = "account";
 
 /// Registers the index and the ServiceAccount handler.
 pub fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
-    informers.jobs.informer.add_index(BY_ACCOUNT, |job: &Job| if conditions::is_finished(job) { Vec::new() } else { vec![account_key(job)] });
+    informers.jobs.informer.add_index(BY_ACCOUNT, |job: &Job| {
+        if conditions::is_finished(job) { Vec::new() } else { vec![account_key(job)] }
+    });
     let (queue, jobs) = (queue.clone(), informers.jobs.cache.clone());
     informers.service_accounts.informer.add_handler(move |delta: &Delta<ServiceAccount>| {
         let Delta::Added(account) = delta else { return };
-        jobs.by_index(BY_ACCOUNT, &object_key(&account.metadata)).iter().for_each(|job| queue.add(object_key(&job.metadata)));
+        jobs.by_index(BY_ACCOUNT, &object_key(&account.metadata))
+            .iter()
+            .for_each(|job| queue.add(object_key(&job.metadata)));
     });
 }
 
@@ -33,13 +38,14 @@ fn account_key(job: &Job) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use std::time::Duration;
+
+    use kube::{Client, api::PostParams};
+    use piecework_client::{Api, backoff::RetryLimits};
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::{Tasks, job::applier_tests::api_server};
-    use kube::{Client, api::PostParams};
-    use piecework_client::Api;
-    use piecework_client::backoff::RetryLimits;
-    use serde_json::{Value, json};
-    use std::time::Duration;
 
     #[tokio::test]
     async fn a_new_account_wakes_the_jobs_that_use_it() {
@@ -47,16 +53,29 @@ mod tests {
         let client = Client::new(router, "default");
         let jobs: Api<Job> = Api::default_namespaced(client.clone());
         let job = |name: &str, account: Value| {
-            let spec = json!({"restartPolicy": "Never", "serviceAccountName": account, "containers": [{"name": "c", "image": "i"}]});
-            piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": {"template": {"spec": spec}}})).unwrap()
+            let spec = json!({
+                "restartPolicy": "Never",
+                "serviceAccountName": account,
+                "containers": [{"name": "c", "image": "i"}],
+            });
+            piecework_codec::from_value(
+                json!({"metadata": {"name": name}, "spec": {"template": {"spec": spec}}}),
+            )
+            .unwrap()
         };
-        for (name, account) in [("plain", Value::Null), ("waiting", json!("builder")), ("other", json!("tester"))] {
+        for (name, account) in
+            [("plain", Value::Null), ("waiting", json!("builder")), ("other", json!("tester"))]
+        {
             jobs.create(&PostParams::default(), &job(name, account)).await.unwrap();
         }
-        let queue: Workqueue<String> = Workqueue::new(RetryLimits { base: Duration::from_secs(1), cap: Duration::from_secs(1) });
+        let queue: Workqueue<String> = Workqueue::new(RetryLimits {
+            base: Duration::from_secs(1),
+            cap: Duration::from_secs(1),
+        });
         let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
         watch(&mut informers, &queue);
-        let (cached, accounts) = (informers.jobs.cache.clone(), informers.service_accounts.cache.clone());
+        let (cached, accounts) =
+            (informers.jobs.cache.clone(), informers.service_accounts.cache.clone());
         informers.run(&mut tasks);
         cached.synced().await;
         accounts.synced().await;

@@ -2,12 +2,13 @@
 //!
 //! An entry exists from a Job's first sync until its deletion.
 
-use jiff::Timestamp;
-use piecework_reconcile::job::{Observation, TrackedState, Settings};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
+
+use jiff::Timestamp;
+use piecework_reconcile::job::{Observation, Settings, TrackedState};
 
 /// Expectations and backoff state by Job UID. Clones share the map.
 #[derive(Clone)]
@@ -29,7 +30,10 @@ impl JobStates {
     /// Returns a copy of the Job's state, and starts tracking the Job if it is new.
     pub fn get_or_insert(&self, job_uid: &str) -> TrackedState {
         let mut by_uid = self.lock();
-        by_uid.entry(job_uid.to_owned()).or_insert_with(|| TrackedState::new(self.settings.clone())).clone()
+        by_uid
+            .entry(job_uid.to_owned())
+            .or_insert_with(|| TrackedState::new(self.settings.clone()))
+            .clone()
     }
 
     /// Returns `true` if the Job's last Pod creation was rejected.
@@ -51,7 +55,12 @@ impl JobStates {
 
     /// Records a fact unless the cache already reflects it. The check is race-free because it runs
     /// under the lock, and handlers record only after updating the cache.
-    pub fn record_unless(&self, job_uid: &str, fact: Observation, already_observed: impl FnOnce() -> bool) {
+    pub fn record_unless(
+        &self,
+        job_uid: &str,
+        fact: Observation,
+        already_observed: impl FnOnce() -> bool,
+    ) {
         if let Some(state) = self.lock().get_mut(job_uid)
             && !already_observed()
         {
@@ -81,7 +90,6 @@ impl JobStates {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use jiff::SignedDuration;
     use k8s_openapi::api::batch::v1::Job;
     use piecework_reconcile::job::{
@@ -89,10 +97,14 @@ mod tests {
         memory::{EXPECTATION_TIMEOUT, LastFailure},
     };
 
+    use super::*;
+
     #[test]
     fn forward_jump_does_not_expire_expectations() {
         let states = JobStates::new(Settings::default());
-        let waits = |now: Timestamp| states.get_or_insert("uid").postponed_until(&Job::default(), now).is_some();
+        let waits = |now: Timestamp| {
+            states.get_or_insert("uid").postponed_until(&Job::default(), now).is_some()
+        };
         let requested_at = Timestamp::UNIX_EPOCH;
         assert!(!waits(requested_at));
         states.record("uid", Observation::CreationsRequested { count: 1, at: requested_at });

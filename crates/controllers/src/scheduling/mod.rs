@@ -7,23 +7,28 @@
 mod storage;
 mod unreported;
 
-use crate::{
-    Tasks,
-    informers::Informers,
-    limits,
-    writes::{self, FIELD_MANAGER},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
+
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Binding, Namespace, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{
+        Binding, Namespace, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
+    },
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
 use kube::{Client, api::PropagationPolicy};
 use piecework_api::{pod, strategy::time};
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     backoff::{Backoff, RetryLimits},
     clock::Clock,
     informer::{Cache, Delta},
@@ -42,22 +47,28 @@ use piecework_scheduler::{
     schedule,
 };
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
 use storage::{Storage, WriteOverlay};
 use tokio::{sync::Notify, time::Instant};
 use unreported::DeferredReports;
 
-const RETRY: RetryLimits = RetryLimits { base: limits::SCHEDULING_RETRY_BASE, cap: limits::SCHEDULING_RETRY_CAP };
+use crate::{
+    Tasks,
+    informers::Informers,
+    limits,
+    writes::{self, FIELD_MANAGER},
+};
+
+const RETRY: RetryLimits =
+    RetryLimits { base: limits::SCHEDULING_RETRY_BASE, cap: limits::SCHEDULING_RETRY_CAP };
 
 /// Starts the scheduler. `host` is the node that provisions `local` volumes.
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<String>, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    host: Option<String>,
+    tasks: &mut Tasks,
+) {
     let changed = Arc::new(Notify::new());
     let pods = Arc::new(Mutex::new(PodIndex::default()));
     let (wake, handler_pods) = (changed.clone(), pods.clone());
@@ -85,12 +96,18 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         }
     });
     let wake = changed.clone();
-    informers.claims.informer.add_handler(move |_: &Delta<PersistentVolumeClaim>| wake.notify_one());
+    informers
+        .claims
+        .informer
+        .add_handler(move |_: &Delta<PersistentVolumeClaim>| wake.notify_one());
     // A Pod may be waiting for a volume or class without any change to its claims.
     let wake = changed.clone();
     informers.volumes.informer.add_handler(move |_: &Delta<PersistentVolume>| wake.notify_one());
     let wake = changed.clone();
-    informers.storage_classes.informer.add_handler(move |_: &Delta<StorageClass>| wake.notify_one());
+    informers
+        .storage_classes
+        .informer
+        .add_handler(move |_: &Delta<StorageClass>| wake.notify_one());
     // Affinities select namespaces by their labels.
     let wake = changed.clone();
     informers.namespaces.informer.add_handler(move |_: &Delta<Namespace>| wake.notify_one());
@@ -128,7 +145,11 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         scheduler.budgets.synced().await;
         loop {
             let delay = scheduler.run_round().await;
-            let delay = scheduler.unconfirmed.values().map(|until| until.duration_since(Instant::now())).fold(delay, Duration::min);
+            let delay = scheduler
+                .unconfirmed
+                .values()
+                .map(|until| until.duration_since(Instant::now()))
+                .fold(delay, Duration::min);
             tokio::select! {
                 biased;
                 () = changed.notified() => {}
@@ -142,10 +163,21 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 fn relevant_fields(node: &Node) -> Value {
     let status = node.status.as_ref();
     let ready = status.and_then(|status| {
-        status.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready").map(|ready| ready.status.clone())
+        status
+            .conditions
+            .as_ref()?
+            .iter()
+            .find(|condition| condition.type_ == "Ready")
+            .map(|ready| ready.status.clone())
     });
     let pressures: Vec<&str> = piecework_api::toleration::pressure_taints(node).collect();
-    json!([node.metadata.labels, node.spec, status.and_then(|status| status.allocatable.clone()), ready, pressures])
+    json!([
+        node.metadata.labels,
+        node.spec,
+        status.and_then(|status| status.allocatable.clone()),
+        ready,
+        pressures
+    ])
 }
 
 struct Scheduler {
@@ -184,18 +216,36 @@ impl Scheduler {
             (self.reported, self.deferred_reports) = Default::default();
             return limits::UNSCHEDULABLE_RETRY;
         }
-        let (namespaces, claims, budgets) = (self.namespaces.list(), self.storage.snapshot(&waiting.pods), self.budgets.list());
-        let decisions = waiting.retain_conclusive(schedule(&self.nodes.list(), &placed, &waiting.pods, &namespaces, &claims, &budgets));
-        let unschedulable_count = decisions.iter().filter(|decision| matches!(decision, Decision::Unschedulable { .. })).count();
+        let (namespaces, claims, budgets) =
+            (self.namespaces.list(), self.storage.snapshot(&waiting.pods), self.budgets.list());
+        let decisions = waiting.retain_conclusive(schedule(
+            &self.nodes.list(),
+            &placed,
+            &waiting.pods,
+            &namespaces,
+            &claims,
+            &budgets,
+        ));
+        let unschedulable_count = decisions
+            .iter()
+            .filter(|decision| matches!(decision, Decision::Unschedulable { .. }))
+            .count();
         let decisions = self.deferred_reports.next_batch(
             decisions,
-            |uid, message| self.reported.get(uid).is_some_and(|reported| reported.message == message),
-            |uid| self.pods.lock().unwrap_or_else(PoisonError::into_inner).waiting.contains_key(uid),
+            |uid, message| {
+                self.reported.get(uid).is_some_and(|reported| reported.message == message)
+            },
+            |uid| {
+                self.pods.lock().unwrap_or_else(PoisonError::into_inner).waiting.contains_key(uid)
+            },
         );
         *self.repeats.get_mut() = 0;
         let scheduler = &*self;
-        let outcomes: Vec<Outcome> =
-            stream::iter(decisions).map(|decision| scheduler.apply(decision)).buffered(limits::BINDING_WORKERS).collect().await;
+        let outcomes: Vec<Outcome> = stream::iter(decisions)
+            .map(|decision| scheduler.apply(decision))
+            .buffered(limits::BINDING_WORKERS)
+            .collect()
+            .await;
         let mut failed = false;
         for outcome in outcomes {
             match outcome {
@@ -204,7 +254,8 @@ impl Scheduler {
                 }
                 Outcome::Unconfirmed(placed) => {
                     let uid = ownership::uid(&placed.pod.metadata).to_owned();
-                    self.unconfirmed.insert(uid.clone(), Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
+                    self.unconfirmed
+                        .insert(uid.clone(), Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
                     self.assumed.insert(uid, placed);
                 }
                 Outcome::Reported { pod_uid, reported } => {
@@ -215,9 +266,14 @@ impl Scheduler {
             }
         }
         if unschedulable_count > limits::QUEUE_HEAD && tail_retry_at.is_none() {
-            self.tail_retry_at = Some(Instant::now() + limits::QUEUE_TAIL_DELAY_PER_POD * u32::try_from(unschedulable_count).unwrap_or(u32::MAX));
+            self.tail_retry_at = Some(
+                Instant::now()
+                    + limits::QUEUE_TAIL_DELAY_PER_POD
+                        * u32::try_from(unschedulable_count).unwrap_or(u32::MAX),
+            );
         }
-        let delay = tail_retry_at.map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()));
+        let delay = tail_retry_at
+            .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()));
         if failed {
             return self.backoff.fail().min(delay);
         }
@@ -228,19 +284,30 @@ impl Scheduler {
     /// Queries the server for overdue unconfirmed bindings, since the watch may just be lagging.
     async fn verify_unconfirmed_bindings(&mut self) {
         let now = Instant::now();
-        let due: Vec<String> = self.unconfirmed.iter().filter(|(_, until)| **until <= now).map(|(uid, _)| uid.clone()).collect();
+        let due: Vec<String> = self
+            .unconfirmed
+            .iter()
+            .filter(|(_, until)| **until <= now)
+            .map(|(uid, _)| uid.clone())
+            .collect();
         for uid in due {
             self.unconfirmed.remove(&uid);
             let Some(placed) = self.assumed.get(&uid) else { continue };
             let pod = ObjectRef::from_meta(&placed.pod.metadata);
-            match find(&Api::<Pod>::namespaced(self.client.clone(), &pod.namespace), &pod.name).await {
-                Ok(Some(found)) if piecework_scheduler::needs_scheduling(&found) => drop(self.assumed.remove(&uid)),
+            match find(&Api::<Pod>::namespaced(self.client.clone(), &pod.namespace), &pod.name)
+                .await
+            {
+                Ok(Some(found)) if piecework_scheduler::needs_scheduling(&found) => {
+                    drop(self.assumed.remove(&uid))
+                }
                 // The Pod is bound or deleted, and the watch will report it.
                 Ok(_) => {}
                 // The other lookups would likely fail too, so postpone them all.
                 Err(_) => {
                     self.unconfirmed.insert(uid, now);
-                    return self.unconfirmed.values_mut().for_each(|until| *until = Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
+                    return self.unconfirmed.values_mut().for_each(|until| {
+                        *until = Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT
+                    });
                 }
             }
         }
@@ -255,9 +322,16 @@ impl Scheduler {
             self.reported.retain(|uid, _| pods.waiting.contains_key(uid));
         }
         let is_unbound = |pod: &Pod| !self.assumed.contains_key(ownership::uid(&pod.metadata));
-        let waiting = if only_head { pods.queue.head(limits::QUEUE_HEAD, is_unbound) } else { pods.queue.all(is_unbound) };
-        let placed =
-            if waiting.pods.is_empty() { Vec::new() } else { pods.placed.values().chain(self.assumed.values()).cloned().collect() };
+        let waiting = if only_head {
+            pods.queue.head(limits::QUEUE_HEAD, is_unbound)
+        } else {
+            pods.queue.all(is_unbound)
+        };
+        let placed = if waiting.pods.is_empty() {
+            Vec::new()
+        } else {
+            pods.placed.values().chain(self.assumed.values()).cloned().collect()
+        };
         (waiting, placed)
     }
 
@@ -265,9 +339,15 @@ impl Scheduler {
         let pod = decision.pod().clone();
         let outcome = match decision {
             Decision::Bind { pod, node } => self.bind(pod, node).await,
-            Decision::Select { node, claims, .. } => self.storage.select(&node, &claims).await.map(|()| Outcome::Unchanged),
-            Decision::Unschedulable { pod, message, keeps_nomination } => self.report_unschedulable(pod, message, (!keeps_nomination).then_some("")).await,
-            Decision::Preempt { pod, node, victims, message } => self.preempt(pod, node, &victims, message).await,
+            Decision::Select { node, claims, .. } => {
+                self.storage.select(&node, &claims).await.map(|()| Outcome::Unchanged)
+            }
+            Decision::Unschedulable { pod, message, keeps_nomination } => {
+                self.report_unschedulable(pod, message, (!keeps_nomination).then_some("")).await
+            }
+            Decision::Preempt { pod, node, victims, message } => {
+                self.preempt(pod, node, &victims, message).await
+            }
         };
         match outcome {
             Ok(outcome) => outcome,
@@ -296,7 +376,15 @@ impl Scheduler {
         binding.metadata.name = Some(name.clone());
         binding.metadata.namespace = Some(namespace.clone());
         binding.metadata.uid = pod.metadata.uid.clone();
-        match api.create_subresource::<serde_json::Value>("binding", &name, &writes::post_params(), &binding).await {
+        match api
+            .create_subresource::<serde_json::Value>(
+                "binding",
+                &name,
+                &writes::post_params(),
+                &binding,
+            )
+            .await
+        {
             Ok(_) => {}
             // Keep the capacity reserved, or the node could be overcommitted and reject a Pod.
             Err(error) if writes::has_unknown_outcome(&error) => {
@@ -305,19 +393,39 @@ impl Scheduler {
             }
             Err(error) => return Err(error),
         }
-        self.publish_event(&pod, EventType::Normal, "Scheduled", format!("Successfully assigned {namespace}/{name} to {node}"));
+        self.publish_event(
+            &pod,
+            EventType::Normal,
+            "Scheduled",
+            format!("Successfully assigned {namespace}/{name} to {node}"),
+        );
         Ok(Outcome::Bound(Arc::new(PlacedPod::new(node, pod))))
     }
 
     /// Nominates `node` for the Pod, then evicts the victims. This order keeps other Pods from
     /// taking the freed capacity.
-    async fn preempt(&self, pod: Arc<Pod>, node: String, victims: &[Arc<Pod>], message: String) -> Result<Outcome, kube::Error> {
+    async fn preempt(
+        &self,
+        pod: Arc<Pod>,
+        node: String,
+        victims: &[Arc<Pod>],
+        message: String,
+    ) -> Result<Outcome, kube::Error> {
         let outcome = self.report_unschedulable(pod.clone(), message, Some(&node)).await?;
-        let explanation = format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod");
+        let explanation =
+            format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod");
         for victim in victims.iter().filter(|victim| victim.metadata.deletion_timestamp.is_none()) {
-            let api: Api<Pod> = Api::namespaced(self.client.clone(), victim.metadata.namespace.as_deref().unwrap_or_default());
+            let api: Api<Pod> = Api::namespaced(
+                self.client.clone(),
+                victim.metadata.namespace.as_deref().unwrap_or_default(),
+            );
             let victim_ref = ObjectRef::from_meta(&victim.metadata);
-            let target = writes::disruption_target(victim.metadata.generation, preemption::REASON, &explanation, self.clock.now());
+            let target = writes::disruption_target(
+                victim.metadata.generation,
+                preemption::REASON,
+                &explanation,
+                self.clock.now(),
+            );
             match writes::mark_disrupted(&api, &victim_ref, target).await {
                 Ok(true) => {}
                 // The victim has already finished or been deleted.
@@ -327,45 +435,78 @@ impl Scheduler {
             }
             writes::delete(&api, &victim_ref, PropagationPolicy::Background).await?;
             let preemptor_uid = pod.metadata.uid.as_deref().unwrap_or_default();
-            self.publish_event(victim, EventType::Normal, "Preempted", format!("Preempted by pod {preemptor_uid} on node {node}"));
+            self.publish_event(
+                victim,
+                EventType::Normal,
+                "Preempted",
+                format!("Preempted by pod {preemptor_uid} on node {node}"),
+            );
         }
         Ok(outcome)
     }
 
     /// Marks a Pod unschedulable and publishes an Event. `nominated` sets `nominatedNodeName`: an
     /// empty string clears it, and `None` leaves it unchanged.
-    async fn report_unschedulable(&self, pod: Arc<Pod>, message: String, nominated: Option<&str>) -> Result<Outcome, kube::Error> {
+    async fn report_unschedulable(
+        &self,
+        pod: Arc<Pod>,
+        message: String,
+        nominated: Option<&str>,
+    ) -> Result<Outcome, kube::Error> {
         let pod_uid = ownership::uid(&pod.metadata).to_owned();
-        let nominated = nominated.filter(|node| preemption::nominated_node(&pod).unwrap_or_default() != *node);
+        let nominated =
+            nominated.filter(|node| preemption::nominated_node(&pod).unwrap_or_default() != *node);
         let (previous, now) = (self.reported.get(&pod_uid), self.clock.now());
-        let duplicate = previous.filter(|reported| reported.message == message && nominated.is_none());
-        if duplicate.is_some_and(|reported| !reported.is_due(now) || self.repeats.fetch_add(1, Ordering::Relaxed) >= limits::REPEATS_PER_ROUND) {
+        let duplicate =
+            previous.filter(|reported| reported.message == message && nominated.is_none());
+        if duplicate.is_some_and(|reported| {
+            !reported.is_due(now)
+                || self.repeats.fetch_add(1, Ordering::Relaxed) >= limits::REPEATS_PER_ROUND
+        }) {
             return Ok(Outcome::Unchanged);
         }
         if duplicate.is_none() {
-            let api: Api<Pod> = Api::namespaced(self.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
+            let api: Api<Pod> = Api::namespaced(
+                self.client.clone(),
+                pod.metadata.namespace.as_deref().unwrap_or_default(),
+            );
             let condition = unschedulable_condition(&pod, previous.is_some(), &message, now);
-            let mut document = json!({"metadata": {"uid": pod_uid}, "status": {"conditions": [condition]}});
+            let mut document =
+                json!({"metadata": {"uid": pod_uid}, "status": {"conditions": [condition]}});
             if let Some(node) = nominated {
-                document["status"]["nominatedNodeName"] = if node.is_empty() { Value::Null } else { json!(node) };
+                document["status"]["nominatedNodeName"] =
+                    if node.is_empty() { Value::Null } else { json!(node) };
             }
             let name = pod.metadata.name.as_deref().unwrap_or_default();
-            metadata_only::patch_status(&api, name, FIELD_MANAGER, &Patch::Strategic(document)).await?;
+            metadata_only::patch_status(&api, name, FIELD_MANAGER, &Patch::Strategic(document))
+                .await?;
         }
         self.publish_event(&pod, EventType::Warning, "FailedScheduling", message.clone());
         Ok(Outcome::Reported { pod_uid, reported: Report { message, reported_at: now } })
     }
 
     fn publish_event(&self, pod: &Pod, event_type: EventType, reason: &str, message: String) {
-        self.recorder.publish(EventNote { object: object_reference(pod), event_type, reason: reason.to_owned(), message });
+        self.recorder.publish(EventNote {
+            object: object_reference(pod),
+            event_type,
+            reason: reason.to_owned(),
+            message,
+        });
     }
 }
 
 /// Builds the `PodScheduled=False` condition, preserving any existing transition time. `reported`
 /// means that it was written before, even if it is not cached yet.
 fn unschedulable_condition(pod: &Pod, reported: bool, message: &str, now: Timestamp) -> Value {
-    let mut condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
-    if !reported && pod::condition(pod, "PodScheduled").is_none_or(|existing| existing.status != "False") {
+    let mut condition = json!({
+        "type": "PodScheduled",
+        "status": "False",
+        "reason": "Unschedulable",
+        "message": message,
+    });
+    if !reported
+        && pod::condition(pod, "PodScheduled").is_none_or(|existing| existing.status != "False")
+    {
         condition["lastTransitionTime"] = Value::from(time(now));
     }
     condition
@@ -400,17 +541,32 @@ mod tests {
 
     #[test]
     fn repeats_report_after_interval() {
-        let reported = Report { message: "insufficient cpu".into(), reported_at: Timestamp::from_second(10_000).unwrap() };
+        let reported = Report {
+            message: "insufficient cpu".into(),
+            reported_at: Timestamp::from_second(10_000).unwrap(),
+        };
         // The last case simulates a clock that was set back.
-        for (second, expected) in [(10_000, false), (10_299, false), (10_300, true), (20_000, true), (0, true)] {
-            assert_eq!(reported.is_due(Timestamp::from_second(second).unwrap()), expected, "{second}");
+        for (second, expected) in
+            [(10_000, false), (10_299, false), (10_300, true), (20_000, true), (0, true)]
+        {
+            assert_eq!(
+                reported.is_due(Timestamp::from_second(second).unwrap()),
+                expected,
+                "{second}"
+            );
         }
     }
 
     /// A restarted scheduler must not reset the transition time of pending Pods.
     #[test]
     fn preserves_first_transition_time() {
-        let existing = |status: &str| json!([{"type": "PodScheduled", "status": status, "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
+        let existing = |status: &str| {
+            json!([{
+                "type": "PodScheduled",
+                "status": status,
+                "lastTransitionTime": "2026-01-01T00:00:00Z",
+            }])
+        };
         // (Pod conditions, already reported, sets the time)
         let rows = [
             (json!([]), false, true),
@@ -420,10 +576,16 @@ mod tests {
             (existing("Unknown"), false, true),
         ];
         for (conditions, reported, expected) in rows {
-            let pod: Pod = piecework_codec::from_value(json!({"status": {"conditions": conditions}})).unwrap();
-            let condition = unschedulable_condition(&pod, reported, "insufficient cpu", Timestamp::UNIX_EPOCH);
+            let pod: Pod =
+                piecework_codec::from_value(json!({"status": {"conditions": conditions}})).unwrap();
+            let condition =
+                unschedulable_condition(&pod, reported, "insufficient cpu", Timestamp::UNIX_EPOCH);
             let time = condition.get("lastTransitionTime");
-            assert_eq!(time, expected.then_some(&json!("1970-01-01T00:00:00Z")), "{pod:?} {reported}");
+            assert_eq!(
+                time,
+                expected.then_some(&json!("1970-01-01T00:00:00Z")),
+                "{pod:?} {reported}"
+            );
         }
     }
 }

@@ -2,18 +2,19 @@
 //!
 //! Recent writes are overlaid on the informer caches, so a reserved volume never appears free.
 
-use crate::{
-    informers::{BY_CLAIM_REFERENCE, UNCLAIMED},
-    writes::FIELD_MANAGER,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
+
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::StorageClass,
 };
 use kube::{Client, Resource};
 use piecework_api::volume_binding::{SELECTED_NODE, volume_name};
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     informer::{Cache, object_key},
     patch::{Patch, patch},
 };
@@ -21,11 +22,12 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef},
     volumes,
 };
-use piecework_scheduler::claims::{self, VolumeChoice, Claims};
+use piecework_scheduler::claims::{self, Claims, VolumeChoice};
 use serde_json::{Value, json};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+
+use crate::{
+    informers::{BY_CLAIM_REFERENCE, UNCLAIMED},
+    writes::FIELD_MANAGER,
 };
 
 /// The scheduler's view of claims, volumes and storage classes.
@@ -65,10 +67,17 @@ impl Storage {
         for claim in &claims {
             match volume_name(claim) {
                 Some(name) => volumes.extend(self.volumes.get(name)),
-                None => volumes.extend(self.volumes.by_index(BY_CLAIM_REFERENCE, &object_key(&claim.metadata))),
+                None => volumes.extend(
+                    self.volumes.by_index(BY_CLAIM_REFERENCE, &object_key(&claim.metadata)),
+                ),
             }
         }
-        Claims::new(claims, self.written_volumes.merge(volumes), &self.classes.list(), self.host.as_deref())
+        Claims::new(
+            claims,
+            self.written_volumes.merge(volumes),
+            &self.classes.list(),
+            self.host.as_deref(),
+        )
     }
 
     /// Reserves the chosen volumes, then annotates the claims with the selected node.
@@ -91,14 +100,18 @@ impl Storage {
         }
         for (claim, volume) in choices {
             let claim_ref = ObjectRef::from_meta(&claim.metadata);
-            let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &claim_ref.namespace);
-            let mut document = json!({"metadata": {"uid": claim_ref.uid, "annotations": {SELECTED_NODE: node}}});
+            let claims: Api<PersistentVolumeClaim> =
+                Api::namespaced(self.client.clone(), &claim_ref.namespace);
+            let mut document =
+                json!({"metadata": {"uid": claim_ref.uid, "annotations": {SELECTED_NODE: node}}});
             // A claim with a reserved volume may already have been updated, so skip its version
             // check.
             if volume.is_none() {
                 document["metadata"]["resourceVersion"] = Value::from(claim_ref.resource_version);
             }
-            self.written_claims.record(patch(&claims, &claim_ref.name, FIELD_MANAGER, &Patch::Merge(document)).await?);
+            self.written_claims.record(
+                patch(&claims, &claim_ref.name, FIELD_MANAGER, &Patch::Merge(document)).await?,
+            );
         }
         Ok(())
     }
@@ -124,14 +137,21 @@ impl<K: Resource> WriteOverlay<K> {
 
     /// Drops the entries that the cache has caught up with. `cached` looks up a key.
     fn prune(&self, cached: impl Fn(&str) -> Option<Arc<K>>) {
-        self.lock().retain(|key, written| cached(key).is_some_and(|cached| is_newer(&**written, &*cached)));
+        self.lock().retain(|key, written| {
+            cached(key).is_some_and(|cached| is_newer(&**written, &*cached))
+        });
     }
 
     /// Replaces cached objects with newer written versions.
     fn merge(&self, cached: impl IntoIterator<Item = Arc<K>>) -> Vec<Arc<K>> {
         let written = self.lock();
-        let newest =
-            |object: Arc<K>| written.get(&object_key(object.meta())).filter(|stored| is_newer(&***stored, &*object)).cloned().unwrap_or(object);
+        let newest = |object: Arc<K>| {
+            written
+                .get(&object_key(object.meta()))
+                .filter(|stored| is_newer(&***stored, &*object))
+                .cloned()
+                .unwrap_or(object)
+        };
         cached.into_iter().map(newest).collect()
     }
 }
@@ -142,11 +162,16 @@ fn is_newer<K: Resource>(left: &K, right: &K) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+    use super::*;
+
     fn volume(name: &str, version: &str) -> PersistentVolume {
-        let metadata = ObjectMeta { name: Some(name.into()), resource_version: Some(version.into()), ..ObjectMeta::default() };
+        let metadata = ObjectMeta {
+            name: Some(name.into()),
+            resource_version: Some(version.into()),
+            ..ObjectMeta::default()
+        };
         PersistentVolume { metadata, ..PersistentVolume::default() }
     }
 
@@ -156,13 +181,21 @@ mod tests {
         written.record(volume("a", "10"));
         written.record(volume("gone", "11"));
         // (cached versions of a and b, effective versions)
-        for (cached, expected) in
-            [(["9", "3"], ["10", "3"]), (["9", "12"], ["10", "12"]), (["10", "12"], ["10", "12"]), (["9", "3"], ["9", "3"])]
-        {
+        for (cached, expected) in [
+            (["9", "3"], ["10", "3"]),
+            (["9", "12"], ["10", "12"]),
+            (["10", "12"], ["10", "12"]),
+            (["9", "3"], ["9", "3"]),
+        ] {
             let cache = [Arc::new(volume("a", cached[0])), Arc::new(volume("b", cached[1]))];
-            written.prune(|key| cache.iter().find(|volume| object_key(&volume.metadata) == key).cloned());
+            written.prune(|key| {
+                cache.iter().find(|volume| object_key(&volume.metadata) == key).cloned()
+            });
             let all = written.merge(cache);
-            let versions: Vec<&str> = all.iter().filter_map(|volume| volume.metadata.resource_version.as_deref()).collect();
+            let versions: Vec<&str> = all
+                .iter()
+                .filter_map(|volume| volume.metadata.resource_version.as_deref())
+                .collect();
             assert_eq!(versions, expected, "{cached:?}");
         }
     }

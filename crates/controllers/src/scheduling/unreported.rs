@@ -4,10 +4,12 @@
 //! nodes idle. A deferred report is dropped if its Pod gets a newer decision or is no longer
 //! pending.
 
-use crate::limits::REPORTS_PER_ROUND;
+use std::collections::BTreeMap;
+
 use piecework_reconcile::ownership::uid;
 use piecework_scheduler::Decision;
-use std::collections::BTreeMap;
+
+use crate::limits::REPORTS_PER_ROUND;
 
 /// Deferred `Unschedulable` decisions by Pod UID.
 #[derive(Default)]
@@ -28,8 +30,12 @@ impl DeferredReports {
             let uid = uid(&decision.pod().metadata);
             self.0.remove(uid);
             match &decision {
-                Decision::Unschedulable { message, .. } if is_reported(uid, message) => reports.push(decision),
-                Decision::Unschedulable { .. } if budget == 0 => drop(self.0.insert(uid.to_owned(), decision)),
+                Decision::Unschedulable { message, .. } if is_reported(uid, message) => {
+                    reports.push(decision)
+                }
+                Decision::Unschedulable { .. } if budget == 0 => {
+                    drop(self.0.insert(uid.to_owned(), decision))
+                }
                 Decision::Unschedulable { .. } => {
                     budget -= 1;
                     reports.push(decision);
@@ -37,7 +43,9 @@ impl DeferredReports {
                 _ => placements.push(decision),
             }
         }
-        let earlier = std::iter::from_fn(|| self.0.pop_first()).filter(|(uid, _)| is_pending(uid)).map(|(_, decision)| decision);
+        let earlier = std::iter::from_fn(|| self.0.pop_first())
+            .filter(|(uid, _)| is_pending(uid))
+            .map(|(_, decision)| decision);
         placements.into_iter().chain(reports).chain(earlier.take(budget)).collect()
     }
 
@@ -48,9 +56,11 @@ impl DeferredReports {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use k8s_openapi::api::core::v1::Pod;
     use std::sync::Arc;
+
+    use k8s_openapi::api::core::v1::Pod;
+
+    use super::*;
 
     fn pod(uid: &str) -> Arc<Pod> {
         let mut pod = Pod::default();
@@ -59,7 +69,11 @@ mod tests {
     }
 
     fn unschedulable(uid: &str) -> Decision {
-        Decision::Unschedulable { pod: pod(uid), message: "insufficient cpu".into(), keeps_nomination: false }
+        Decision::Unschedulable {
+            pod: pod(uid),
+            message: "insufficient cpu".into(),
+            keeps_nomination: false,
+        }
     }
 
     fn bind(uid: &str) -> Decision {
@@ -68,7 +82,10 @@ mod tests {
 
     /// Returns a full round of new reports, followed by reports for `uids`.
     fn full_round_then(uids: &[&str]) -> Vec<Decision> {
-        (0..REPORTS_PER_ROUND).map(|number| unschedulable(&number.to_string())).chain(uids.iter().map(|uid| unschedulable(uid))).collect()
+        (0..REPORTS_PER_ROUND)
+            .map(|number| unschedulable(&number.to_string()))
+            .chain(uids.iter().map(|uid| unschedulable(uid)))
+            .collect()
     }
 
     fn uids(decisions: &[Decision]) -> Vec<&str> {
@@ -77,10 +94,14 @@ mod tests {
 
     #[test]
     fn defers_only_new_reports_and_binds_first() {
-        let (mut deferred, mut decisions) = (DeferredReports::default(), full_round_then(&["new", "known"]));
+        let (mut deferred, mut decisions) =
+            (DeferredReports::default(), full_round_then(&["new", "known"]));
         decisions.push(bind("fits"));
         let first = deferred.next_batch(decisions, |uid, _| uid == "known", |_| true);
-        assert_eq!((first.len(), uids(&first)[0], uids(&first).pop()), (REPORTS_PER_ROUND + 2, "fits", Some("known")));
+        assert_eq!(
+            (first.len(), uids(&first)[0], uids(&first).pop()),
+            (REPORTS_PER_ROUND + 2, "fits", Some("known"))
+        );
         assert_eq!(uids(&deferred.next_batch(Vec::new(), |_, _| false, |_| true)), ["new"]);
         assert!(deferred.is_empty());
     }
@@ -89,7 +110,10 @@ mod tests {
     fn drops_obsolete_reports() {
         let mut deferred = DeferredReports::default();
         deferred.next_batch(full_round_then(&["bound", "gone", "waits"]), |_, _| false, |_| true);
-        assert_eq!(uids(&deferred.next_batch(vec![bind("bound")], |_, _| false, |uid| uid != "gone")), ["bound", "waits"]);
+        assert_eq!(
+            uids(&deferred.next_batch(vec![bind("bound")], |_, _| false, |uid| uid != "gone")),
+            ["bound", "waits"]
+        );
         assert!(deferred.is_empty());
     }
 }

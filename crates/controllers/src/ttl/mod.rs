@@ -7,19 +7,13 @@
 #[cfg(test)]
 mod tests;
 
-use crate::{
-    Options, Tasks,
-    informers::Informers,
-    limits,
-    metrics::Metrics,
-    worker::{Requeue, RETRY, duration_until, run_worker},
-    writes::{self, WriteOutcome},
-};
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::{Client, api::PropagationPolicy};
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta, object_key},
     patch::is_conflict,
@@ -29,7 +23,15 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef},
     ttl::{Decision, decide},
 };
-use std::sync::Arc;
+
+use crate::{
+    Options, Tasks,
+    informers::Informers,
+    limits,
+    metrics::Metrics,
+    worker::{RETRY, Requeue, duration_until, run_worker},
+    writes::{self, WriteOutcome},
+};
 
 #[derive(Debug, thiserror::Error)]
 enum TtlError {
@@ -45,7 +47,13 @@ impl From<kube::Error> for TtlError {
     }
 }
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, options: &Options, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    options: &Options,
+    tasks: &mut Tasks,
+) {
     let queue: Workqueue<String> = Workqueue::new(RETRY);
     tasks.requeue_on_clock_jump(&queue);
     watch(informers, &queue);
@@ -95,9 +103,14 @@ impl TtlController {
             Decision::Delete { .. } => {}
         }
         // The TTL may have been raised or removed since the Job was cached.
-        let api: Api<Job> = Api::namespaced(self.client.clone(), cached.metadata.namespace.as_deref().unwrap_or_default());
+        let api: Api<Job> = Api::namespaced(
+            self.client.clone(),
+            cached.metadata.namespace.as_deref().unwrap_or_default(),
+        );
         let fresh = api.get_opt(cached.metadata.name.as_deref().unwrap_or_default()).await?;
-        let Some(fresh) = fresh.filter(|fresh| ownership::uid(&fresh.metadata) == ownership::uid(&cached.metadata)) else {
+        let Some(fresh) = fresh
+            .filter(|fresh| ownership::uid(&fresh.metadata) == ownership::uid(&cached.metadata))
+        else {
             return Ok(Requeue::No);
         };
         let now = self.clock.now();
@@ -108,7 +121,13 @@ impl TtlController {
             Decision::Delete { since } => {
                 // Upstream checks only the UID, so it can delete a Job whose TTL is removed
                 // concurrently.
-                match writes::delete_if_unchanged(&api, &ObjectRef::from_meta(&fresh.metadata), PropagationPolicy::Foreground).await {
+                match writes::delete_if_unchanged(
+                    &api,
+                    &ObjectRef::from_meta(&fresh.metadata),
+                    PropagationPolicy::Foreground,
+                )
+                .await
+                {
                     Ok(WriteOutcome::Applied) => {
                         tracing::info!(job = key, "deleted a finished Job after its TTL expired");
                         self.metrics.record_ttl_deletion(duration_until(self.clock.now(), since));

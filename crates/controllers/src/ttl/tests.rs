@@ -1,7 +1,8 @@
 //! TTL controller tests with an in-process API server and a manual clock.
 #![allow(clippy::unwrap_used)]
 
-use super::*;
+use std::{convert::Infallible, fmt::Debug, sync::Mutex, time::Duration};
+
 use axum::{Router, extract::Request, http::Method, response::Response};
 use futures::{StreamExt, TryStreamExt};
 use jiff::SignedDuration;
@@ -13,8 +14,9 @@ use kube::{
 use piecework_apiserver::{ApiServer, Identity, Options as ServerOptions, pki::Pki};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
-use std::{convert::Infallible, fmt::Debug, sync::Mutex, time::Duration};
 use tower::ServiceExt;
+
+use super::*;
 
 /// The current time, and optionally the time to switch to after the next read.
 #[derive(Clone)]
@@ -55,11 +57,19 @@ fn seconds_after_finish(seconds: i64) -> Timestamp {
 /// Starts the TTL controller and the garbage collector, with the clock `seconds` after `FINISHED`.
 async fn fixture(seconds: i64) -> Fixture {
     let directory = tempfile::tempdir().unwrap();
-    let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+    let store =
+        EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
     let pki = Pki::open(directory.path()).unwrap();
     let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
     let token_key = pki.token_key().unwrap();
-    let server = ApiServer::new(ServerOptions { store, advertise: "127.0.0.1:6443".into(), kubelet_client, token_key }).await.unwrap();
+    let server = ApiServer::new(ServerOptions {
+        store,
+        advertise: "127.0.0.1:6443".into(),
+        kubelet_client,
+        token_key,
+    })
+    .await
+    .unwrap();
     let router = server.in_process(Identity::new("admin", &["system:masters"]));
     let deletes = Arc::new(Mutex::new(Vec::new()));
     let client = Client::new(record_deletes(router, deletes.clone()), "default");
@@ -71,13 +81,26 @@ async fn fixture(seconds: i64) -> Fixture {
     start(&mut informers, &client, &shared, &options, &mut tasks);
     crate::gc::start(&mut informers, &client, &shared, &mut tasks);
     informers.run(&mut tasks);
-    Fixture { jobs: Api::default_namespaced(client.clone()), client, clock, metrics, deletes, _tasks: tasks, _directory: directory }
+    Fixture {
+        jobs: Api::default_namespaced(client.clone()),
+        client,
+        clock,
+        metrics,
+        deletes,
+        _tasks: tasks,
+        _directory: directory,
+    }
 }
 
 fn record_deletes(
     router: Router,
     deletes: Arc<Mutex<Vec<(String, Value)>>>,
-) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = Infallible, Future: Send> + Clone {
+) -> impl tower::Service<
+    Request<kube::client::Body>,
+    Response = Response,
+    Error = Infallible,
+    Future: Send,
+> + Clone {
     tower::service_fn(move |request: Request<kube::client::Body>| {
         let (router, deletes) = (router.clone(), deletes.clone());
         async move {
@@ -86,7 +109,10 @@ fn record_deletes(
             }
             let (parts, body) = request.into_parts();
             let bytes = body.collect_bytes().await.unwrap();
-            deletes.lock().unwrap().push((parts.uri.path().to_owned(), serde_json::from_slice(&bytes).unwrap_or_default()));
+            deletes.lock().unwrap().push((
+                parts.uri.path().to_owned(),
+                serde_json::from_slice(&bytes).unwrap_or_default(),
+            ));
             router.oneshot(Request::from_parts(parts, axum::body::Body::from(bytes))).await
         }
     })
@@ -95,16 +121,39 @@ fn record_deletes(
 impl Fixture {
     /// Creates a Job. No Job controller is running, so the test sets its status.
     async fn create(&self, name: &str, ttl: Value) -> Job {
-        let spec = json!({"parallelism": 0, "ttlSecondsAfterFinished": ttl,
-            "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}});
-        let job = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+        let spec = json!({
+            "parallelism": 0,
+            "ttlSecondsAfterFinished": ttl,
+            "template": {
+                "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]},
+            },
+        });
+        let job =
+            piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
         self.jobs.create(&PostParams::default(), &job).await.unwrap()
     }
 
     async fn finish(&self, name: &str) {
-        let condition = |type_: &str| json!({"type": type_, "status": "True", "reason": "BackoffLimitExceeded", "message": "", "lastProbeTime": FINISHED, "lastTransitionTime": FINISHED});
-        let document = json!({"status": {"startTime": FINISHED, "conditions": [condition("FailureTarget"), condition("Failed")]}});
-        self.jobs.patch_status(name, &PatchParams::default(), &Patch::Merge(document)).await.unwrap();
+        let condition = |type_: &str| {
+            json!({
+                "type": type_,
+                "status": "True",
+                "reason": "BackoffLimitExceeded",
+                "message": "",
+                "lastProbeTime": FINISHED,
+                "lastTransitionTime": FINISHED,
+            })
+        };
+        let document = json!({
+            "status": {
+                "startTime": FINISHED,
+                "conditions": [condition("FailureTarget"), condition("Failed")],
+            },
+        });
+        self.jobs
+            .patch_status(name, &PatchParams::default(), &Patch::Merge(document))
+            .await
+            .unwrap();
     }
 
     async fn set_ttl(&self, name: &str, ttl: Value) {
@@ -120,13 +169,20 @@ impl Fixture {
     where
         K: Resource + Clone + Debug + piecework_codec::Codec,
     {
-        let listed = api.list(&ListParams::default().fields(&format!("metadata.name={name}"))).await.unwrap();
+        let listed = api
+            .list(&ListParams::default().fields(&format!("metadata.name={name}")))
+            .await
+            .unwrap();
         if listed.items.is_empty() {
             return;
         }
         let from = listed.metadata.resource_version.unwrap();
-        let watch = api.watch(&WatchParams::default().fields(&format!("metadata.name={name}")), &from).await.unwrap();
-        let deleted = watch.try_filter(|event| futures::future::ready(matches!(event, WatchEvent::Deleted(_))));
+        let watch = api
+            .watch(&WatchParams::default().fields(&format!("metadata.name={name}")), &from)
+            .await
+            .unwrap();
+        let deleted = watch
+            .try_filter(|event| futures::future::ready(matches!(event, WatchEvent::Deleted(_))));
         std::pin::pin!(deleted).next().await.unwrap().unwrap();
     }
 
@@ -139,7 +195,13 @@ impl Fixture {
 
     fn delete_requests(&self, name: &str) -> Vec<Value> {
         let path = format!("/apis/batch/v1/namespaces/default/jobs/{name}");
-        self.deletes.lock().unwrap().iter().filter(|(deleted, _)| *deleted == path).map(|(_, body)| body.clone()).collect()
+        self.deletes
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|(deleted, _)| *deleted == path)
+            .map(|(_, body)| body.clone())
+            .collect()
     }
 }
 
@@ -147,17 +209,35 @@ impl Fixture {
 async fn deletes_expired_job_in_foreground() {
     let fixture = fixture(1000).await;
     let job = fixture.create("over", json!(100)).await;
-    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "over", "uid": job.metadata.uid, "controller": true, "blockOwnerDeletion": true});
-    let pod = json!({"metadata": {"name": "over-pod", "ownerReferences": [owner]}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+    let owner = json!({
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "name": "over",
+        "uid": job.metadata.uid,
+        "controller": true,
+        "blockOwnerDeletion": true,
+    });
+    let pod = json!({
+        "metadata": {"name": "over-pod", "ownerReferences": [owner]},
+        "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]},
+    });
     let pods: Api<Pod> = Api::default_namespaced(fixture.client.clone());
     pods.create(&PostParams::default(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
     fixture.finish("over").await;
     fixture.wait_for_deletion(&fixture.jobs, "over").await;
-    assert!(pods.get_opt("over-pod").await.unwrap().is_none(), "the Pod should be deleted before the Job");
+    assert!(
+        pods.get_opt("over-pod").await.unwrap().is_none(),
+        "the Pod should be deleted before the Job"
+    );
     let deletes = fixture.delete_requests("over");
     assert_eq!(deletes.len(), 1, "{deletes:?}");
-    assert_eq!((&deletes[0]["propagationPolicy"], &deletes[0]["preconditions"]["uid"]), (&json!("Foreground"), &json!(job.metadata.uid)));
-    fixture.wait_for_metric("ttl_after_finished_controller_job_deletion_duration_seconds_sum 900.0").await;
+    assert_eq!(
+        (&deletes[0]["propagationPolicy"], &deletes[0]["preconditions"]["uid"]),
+        (&json!("Foreground"), &json!(job.metadata.uid))
+    );
+    fixture
+        .wait_for_metric("ttl_after_finished_controller_job_deletion_duration_seconds_sum 900.0")
+        .await;
 }
 
 #[tokio::test]
@@ -172,9 +252,13 @@ async fn deletes_job_with_zero_ttl() {
 #[tokio::test]
 async fn keeps_unexpired_jobs_and_honors_ttl_changes() {
     let fixture = fixture(1000).await;
-    for (name, ttl) in
-        [("no-ttl", Value::Null), ("long", json!(5000)), ("running", json!(0)), ("raised", json!(2000)), ("lowered", json!(5000))]
-    {
+    for (name, ttl) in [
+        ("no-ttl", Value::Null),
+        ("long", json!(5000)),
+        ("running", json!(0)),
+        ("raised", json!(2000)),
+        ("lowered", json!(5000)),
+    ] {
         fixture.create(name, ttl).await;
         if name != "running" {
             fixture.finish(name).await;
@@ -192,7 +276,10 @@ async fn keeps_unexpired_jobs_and_honors_ttl_changes() {
     }
     for name in ["no-ttl", "long", "running", "raised"] {
         assert_eq!(fixture.delete_requests(name), [Value::Null; 0], "{name}");
-        assert!(fixture.jobs.get(name).await.unwrap().metadata.deletion_timestamp.is_none(), "{name}");
+        assert!(
+            fixture.jobs.get(name).await.unwrap().metadata.deletion_timestamp.is_none(),
+            "{name}"
+        );
     }
 }
 
@@ -205,12 +292,15 @@ async fn requeues_unexpired_job() {
     fixture.create("soon", json!(1000)).await;
     fixture.finish("soon").await;
     fixture.wait_for_deletion(&fixture.jobs, "soon").await;
-    fixture.wait_for_metric("ttl_after_finished_controller_job_deletion_duration_seconds_sum 0.0").await;
+    fixture
+        .wait_for_metric("ttl_after_finished_controller_job_deletion_duration_seconds_sum 0.0")
+        .await;
 }
 
 /// Returns a synced cache that receives no further updates.
 async fn frozen_cache(jobs: &Api<Job>) -> Cache<Job> {
-    let (informer, cache) = piecework_client::informer::Informer::<Job>::new(jobs.clone(), ListParams::default());
+    let (informer, cache) =
+        piecework_client::informer::Informer::<Job>::new(jobs.clone(), ListParams::default());
     let task = tokio::spawn(informer.run());
     cache.synced().await;
     task.abort();
@@ -238,7 +328,12 @@ async fn concurrent_ttl_removal_prevents_deletion() {
         }),
         "default",
     );
-    let controller = TtlController { client, jobs: frozen_cache(&fixture.jobs).await, clock: Arc::new(ManualClock::new(6000)), metrics: Arc::default() };
+    let controller = TtlController {
+        client,
+        jobs: frozen_cache(&fixture.jobs).await,
+        clock: Arc::new(ManualClock::new(6000)),
+        metrics: Arc::default(),
+    };
     assert_eq!(controller.sync("default/late".into()).await.unwrap(), Requeue::No);
     assert_eq!(fixture.delete_requests("late").len(), 1);
     assert!(fixture.jobs.get("late").await.unwrap().metadata.deletion_timestamp.is_none());
@@ -252,10 +347,21 @@ async fn confirms_expiry_with_fresh_read() {
     fixture.finish("saved").await;
     let raised = fixture.jobs.get("saved").await.unwrap();
     let cache = frozen_cache(&fixture.jobs).await;
-    assert_eq!(cache.get("default/saved").unwrap().metadata.resource_version, raised.metadata.resource_version);
-    let controller = TtlController { client: fixture.client.clone(), jobs: cache, clock: Arc::new(ManualClock::new(6000)), metrics: Arc::default() };
+    assert_eq!(
+        cache.get("default/saved").unwrap().metadata.resource_version,
+        raised.metadata.resource_version
+    );
+    let controller = TtlController {
+        client: fixture.client.clone(),
+        jobs: cache,
+        clock: Arc::new(ManualClock::new(6000)),
+        metrics: Arc::default(),
+    };
     fixture.set_ttl("saved", json!(9000)).await;
-    assert_eq!(controller.sync("default/saved".into()).await.unwrap(), Requeue::After(Duration::from_secs(3000)));
+    assert_eq!(
+        controller.sync("default/saved".into()).await.unwrap(),
+        Requeue::After(Duration::from_secs(3000))
+    );
     fixture.set_ttl("saved", Value::Null).await;
     assert_eq!(controller.sync("default/saved".into()).await.unwrap(), Requeue::No);
     assert_eq!(fixture.delete_requests("saved"), [Value::Null; 0]);

@@ -111,7 +111,9 @@ pub struct Subset {
 impl Storage {
     /// Registers the claim index and clones the cache handles.
     pub fn new(informers: &mut Informers) -> Self {
-        let index_values = |claim: &PersistentVolumeClaim| vec![volume_name(claim).unwrap_or(UNCLAIMED).to_owned()];
+        let index_values = |claim: &PersistentVolumeClaim| {
+            vec![volume_name(claim).unwrap_or(UNCLAIMED).to_owned()]
+        };
         informers.claims.informer.add_index(BY_VOLUME, index_values);
         Storage { claims: informers.claims.cache.clone(), volumes: informers.volumes.cache.clone() }
     }
@@ -121,11 +123,19 @@ impl Storage {
         if keys.contains(&DirtyKey::Everything) {
             return Subset { claims: self.claims.list(), volumes: self.volumes.list() };
         }
-        let (mut claims, mut volumes, mut seen) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        let claims_of =
-            |volume: &str| self.claims.by_index(BY_VOLUME, volume).into_iter().map(|claim| DirtyKey::Claim(object_key(&claim.metadata)));
+        let (mut claims, mut volumes, mut seen) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let claims_of = |volume: &str| {
+            self.claims
+                .by_index(BY_VOLUME, volume)
+                .into_iter()
+                .map(|claim| DirtyKey::Claim(object_key(&claim.metadata)))
+        };
         let volumes_of = |claim: &str| {
-            self.volumes.by_index(BY_CLAIM_REFERENCE, claim).into_iter().map(|volume| DirtyKey::Volume(object_key(&volume.metadata)))
+            self.volumes
+                .by_index(BY_CLAIM_REFERENCE, claim)
+                .into_iter()
+                .map(|volume| DirtyKey::Volume(object_key(&volume.metadata)))
         };
         let (mut stack, mut has_free): (Vec<DirtyKey>, bool) = (keys.into_iter().collect(), false);
         while let Some(dirty_key) = stack.pop() {
@@ -139,7 +149,9 @@ impl Storage {
                         Some(Some(name)) => stack.push(DirtyKey::Volume(name.to_owned())),
                         // Read unclaimed volumes before reserved ones, so that a concurrent
                         // reservation is not missed.
-                        Some(None) if !std::mem::replace(&mut has_free, true) => stack.extend(volumes_of(UNCLAIMED)),
+                        Some(None) if !std::mem::replace(&mut has_free, true) => {
+                            stack.extend(volumes_of(UNCLAIMED))
+                        }
                         _ => {}
                     }
                     stack.extend(volumes_of(&key));
@@ -148,7 +160,13 @@ impl Storage {
                 DirtyKey::Volume(name) => {
                     let volume = self.volumes.get(&name);
                     stack.extend(claims_of(&name));
-                    stack.extend(volume.as_deref().map(claim_reference).filter(|claim| claim != UNCLAIMED).map(DirtyKey::Claim));
+                    stack.extend(
+                        volume
+                            .as_deref()
+                            .map(claim_reference)
+                            .filter(|claim| claim != UNCLAIMED)
+                            .map(DirtyKey::Claim),
+                    );
                     volumes.extend(volume.map(|volume| (name, volume)));
                 }
                 DirtyKey::Unbound => stack.extend(claims_of(UNCLAIMED)),

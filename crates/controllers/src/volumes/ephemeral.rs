@@ -7,8 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Client;
 use piecework_api::volume_binding::ownership_error;
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta, object_key},
     owner::object_reference,
@@ -21,8 +21,8 @@ use piecework_reconcile::volumes::ephemeral;
 use crate::{
     Tasks,
     informers::Informers,
-    worker::{Requeue, CONFLICT_RETRY, run_worker},
-    writes::{self, is_namespace_terminating, error_message},
+    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    writes::{self, error_message, is_namespace_terminating},
 };
 
 /// Index of Pods by the `namespace/name` of their ephemeral claims.
@@ -30,9 +30,16 @@ const BY_EPHEMERAL_CLAIM: &str = "own claim";
 /// The Event source, as upstream.
 const COMPONENT: &str = "ephemeral_volume";
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    tasks: &mut Tasks,
+) {
     let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
-    let claim_keys = |pod: &Pod| -> Vec<String> { ephemeral::claims(pod).iter().map(|claim| object_key(&claim.metadata)).collect() };
+    let claim_keys = |pod: &Pod| -> Vec<String> {
+        ephemeral::claims(pod).iter().map(|claim| object_key(&claim.metadata)).collect()
+    };
     informers.pods.informer.add_index(BY_EPHEMERAL_CLAIM, claim_keys);
     let handler_queue = queue.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
@@ -44,11 +51,18 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     let (handler_queue, pods) = (queue.clone(), informers.pods.cache.clone());
     informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| {
         if let Delta::Deleted(claim) = delta {
-            pods.by_index(BY_EPHEMERAL_CLAIM, &object_key(&claim.metadata)).iter().for_each(|pod| handler_queue.add(object_key(&pod.metadata)));
+            pods.by_index(BY_EPHEMERAL_CLAIM, &object_key(&claim.metadata))
+                .iter()
+                .for_each(|pod| handler_queue.add(object_key(&pod.metadata)));
         }
     });
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
-    let controller = EphemeralVolumeController { client: client.clone(), recorder, pods: informers.pods.cache.clone(), claims: informers.claims.cache.clone() };
+    let controller = EphemeralVolumeController {
+        client: client.clone(),
+        recorder,
+        pods: informers.pods.cache.clone(),
+        claims: informers.claims.cache.clone(),
+    };
     tasks.spawn(async move {
         controller.pods.synced().await;
         controller.claims.synced().await;
@@ -66,15 +80,27 @@ struct EphemeralVolumeController {
 impl EphemeralVolumeController {
     async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
         let Some(pod) = self.pods.get(&key) else { return Ok(Requeue::No) };
-        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
+        let api: Api<PersistentVolumeClaim> = Api::namespaced(
+            self.client.clone(),
+            pod.metadata.namespace.as_deref().unwrap_or_default(),
+        );
         for claim in ephemeral::claims(&pod) {
             if let Some(existing) = self.claims.get(&object_key(&claim.metadata)) {
-                ownership_error(&existing, &pod).into_iter().for_each(|cause| self.warn(&pod, cause));
+                ownership_error(&existing, &pod)
+                    .into_iter()
+                    .for_each(|cause| self.warn(&pod, cause));
                 continue;
             }
             match api.create(&writes::post_params(), &claim).await {
                 Err(error) if !is_already_exists(&error) && !is_namespace_terminating(&error) => {
-                    self.warn(&pod, format!("create PVC {}: {}", claim.metadata.name.unwrap_or_default(), error_message(&error)));
+                    self.warn(
+                        &pod,
+                        format!(
+                            "create PVC {}: {}",
+                            claim.metadata.name.unwrap_or_default(),
+                            error_message(&error)
+                        ),
+                    );
                     return Err(error);
                 }
                 _ => {}
@@ -85,6 +111,11 @@ impl EphemeralVolumeController {
 
     fn warn(&self, pod: &Pod, cause: String) {
         let (object, message) = (object_reference(pod), format!("ephemeral volume: {cause}"));
-        self.recorder.publish(EventNote { object, event_type: EventType::Warning, reason: "FailedBinding".to_owned(), message });
+        self.recorder.publish(EventNote {
+            object,
+            event_type: EventType::Warning,
+            reason: "FailedBinding".to_owned(),
+            message,
+        });
     }
 }

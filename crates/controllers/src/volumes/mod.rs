@@ -13,26 +13,27 @@ mod in_use;
 #[cfg(test)]
 mod tests;
 
-use crate::{
-    Tasks,
-    informers::Informers,
-    limits,
-    worker::{Requeue, CONFLICT_RETRY, run_worker},
-    writes::{self, FIELD_MANAGER},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
 };
-use dirty::{DirtyKey, DirtySet, Subset, Storage};
+
+use dirty::{DirtyKey, DirtySet, Storage, Subset};
 use futures::{StreamExt, TryFutureExt, stream};
 use k8s_openapi::api::{
     core::v1::{
-        Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
-        VolumeNodeAffinity,
+        Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
+        PersistentVolume, PersistentVolumeClaim, Pod, VolumeNodeAffinity,
     },
     storage::v1::StorageClass,
 };
 use kube::{Client, api::PropagationPolicy};
 use piecework_api::pod;
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::Clock,
     informer::{Cache, Delta},
     owner::object_reference,
@@ -43,16 +44,17 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::ObjectRef,
-    volumes::{self, DEFAULT_CLASS, PROVISIONER, Step, Usage, VOLUME_PROTECTION, StorageSnapshot},
+    volumes::{self, DEFAULT_CLASS, PROVISIONER, Step, StorageSnapshot, Usage, VOLUME_PROTECTION},
 };
 use piecework_scheduler::claims;
 use serde_json::{Value, json};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+
+use crate::{
+    Tasks,
+    informers::Informers,
+    limits,
+    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    writes::{self, FIELD_MANAGER},
 };
 
 /// Index of non-terminal Pods by [`in_use::pod_keys`].
@@ -74,14 +76,28 @@ pub struct HostVolumes {
     pub node: String,
 }
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>, tasks: &mut Tasks) {
+pub(crate) fn start(
+    informers: &mut Informers,
+    client: &Client,
+    clock: &Arc<dyn Clock>,
+    host: Option<HostVolumes>,
+    tasks: &mut Tasks,
+) {
     let controller = Arc::new(VolumeController::new(informers, client, clock, host));
     let dirty = controller.dirty.clone();
-    informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| dirty.add(DirtyKey::for_claim(delta)));
+    informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| {
+        dirty.add(DirtyKey::for_claim(delta))
+    });
     let dirty = controller.dirty.clone();
-    informers.volumes.informer.add_handler(move |delta: &Delta<PersistentVolume>| dirty.add(DirtyKey::for_volume(delta)));
+    informers
+        .volumes
+        .informer
+        .add_handler(move |delta: &Delta<PersistentVolume>| dirty.add(DirtyKey::for_volume(delta)));
     let dirty = controller.dirty.clone();
-    informers.storage_classes.informer.add_handler(move |_: &Delta<StorageClass>| dirty.add([DirtyKey::Unbound]));
+    informers
+        .storage_classes
+        .informer
+        .add_handler(move |_: &Delta<StorageClass>| dirty.add([DirtyKey::Unbound]));
     let dirty = controller.dirty.clone();
     informers.nodes.informer.add_handler(move |delta: &Delta<Node>| match delta {
         Delta::Updated { old, new } if old.metadata.labels == new.metadata.labels => {}
@@ -94,7 +110,9 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         }
     });
     let eraser = controller.clone();
-    tasks.spawn(async move { run_worker(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all()).await });
+    tasks.spawn(async move {
+        run_worker(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all()).await
+    });
     tasks.spawn(async move {
         controller.synced().await;
         // Retry until the class is created once. A later deletion is deliberate.
@@ -103,7 +121,9 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
             once.add(());
         }
         tokio::join!(
-            run_worker(once, "default storage class", |()| controller.ensure_default_class().map_ok(|()| Requeue::No)),
+            run_worker(once, "default storage class", |()| controller
+                .ensure_default_class()
+                .map_ok(|()| Requeue::No)),
             run_worker(controller.dirty.queue.clone(), "volumes", |()| controller.sync()),
             controller.repeat_events()
         );
@@ -113,7 +133,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 /// Returns `true` if the change affects how the Pod uses its claims.
 fn affects_claim_usage(delta: &Delta<Pod>) -> bool {
     let (old, new) = delta.old_and_new();
-    claims::names(delta.object()).next().is_some() && old.map(|pod| claim_usage(pod)) != new.map(|pod| claim_usage(pod))
+    claims::names(delta.object()).next().is_some()
+        && old.map(|pod| claim_usage(pod)) != new.map(|pod| claim_usage(pod))
 }
 
 fn claim_usage(pod: &Pod) -> Usage {
@@ -122,16 +143,26 @@ fn claim_usage(pod: &Pod) -> Usage {
     if pod::has_terminated(pod) {
         return Usage { has_scheduled_pod, ..Usage::default() };
     }
-    let is_unschedulable = node.is_none() && pod::condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False");
-    Usage { has_scheduled_pod, has_active_pod: true, node, waiting: pod.metadata.name.iter().filter(|_| is_unschedulable).cloned().collect() }
+    let is_unschedulable = node.is_none()
+        && pod::condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False");
+    Usage {
+        has_scheduled_pod,
+        has_active_pod: true,
+        node,
+        waiting: pod.metadata.name.iter().filter(|_| is_unschedulable).cloned().collect(),
+    }
 }
 
 /// Returns the keys to mark dirty so that `step` is planned again.
 fn dirty_keys(step: &Step) -> Vec<DirtyKey> {
     match step {
         // An unbound claim may have selected this volume.
-        Step::PatchVolume { volume, .. } => vec![DirtyKey::Volume(volume.name.clone()), DirtyKey::Unbound],
-        Step::VolumeStatus { volume, .. } | Step::Erase { volume, .. } | Step::Release { volume, .. } => {
+        Step::PatchVolume { volume, .. } => {
+            vec![DirtyKey::Volume(volume.name.clone()), DirtyKey::Unbound]
+        }
+        Step::VolumeStatus { volume, .. }
+        | Step::Erase { volume, .. }
+        | Step::Release { volume, .. } => {
             vec![DirtyKey::Volume(volume.name.clone())]
         }
         Step::PatchClaim { claim, .. }
@@ -149,8 +180,15 @@ fn claim_key(claim: &ObjectRef) -> String {
 }
 
 fn node_affinity(node: &str) -> VolumeNodeAffinity {
-    let requirement = NodeSelectorRequirement { key: "kubernetes.io/hostname".into(), operator: "In".into(), values: Some(vec![node.to_owned()]) };
-    let term = NodeSelectorTerm { match_expressions: Some(vec![requirement]), ..NodeSelectorTerm::default() };
+    let requirement = NodeSelectorRequirement {
+        key: "kubernetes.io/hostname".into(),
+        operator: "In".into(),
+        values: Some(vec![node.to_owned()]),
+    };
+    let term = NodeSelectorTerm {
+        match_expressions: Some(vec![requirement]),
+        ..NodeSelectorTerm::default()
+    };
     VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }
 }
 
@@ -164,7 +202,10 @@ async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
                 if !path.try_exists()? {
                     return Ok(());
                 }
-                return Err(io::Error::other(format!("cannot remove a directory outside the volume root {}", directory.display())));
+                return Err(io::Error::other(format!(
+                    "cannot remove a directory outside the volume root {}",
+                    directory.display()
+                )));
             }
             let removed = piecework_fs::remove_tree(&path);
             // Sync before the volume object is deleted, so that a power loss cannot leave an
@@ -172,8 +213,13 @@ async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
             std::fs::File::open(&directory)?.sync_all().and(removed)
         }
     };
-    match tokio::task::spawn_blocking(remove).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(StepError::Directory { path: path.to_owned(), source }),
+    match tokio::task::spawn_blocking(remove)
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)))
+    {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            Err(StepError::Directory { path: path.to_owned(), source })
+        }
         _ => Ok(()),
     }
 }
@@ -182,7 +228,10 @@ async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
 /// the data directory.
 fn is_direct_child(directory: &Path, path: &Path) -> bool {
     let is_directory = |parent: &Path| {
-        parent == directory || parent.canonicalize().is_ok_and(|parent| directory.canonicalize().is_ok_and(|directory| parent == directory))
+        parent == directory
+            || parent.canonicalize().is_ok_and(|parent| {
+                directory.canonicalize().is_ok_and(|directory| parent == directory)
+            })
     };
     path.file_name().is_some() && path.parent().is_some_and(is_directory)
 }
@@ -216,10 +265,22 @@ enum StepError {
 }
 
 impl VolumeController {
-    fn new(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>) -> Self {
-        let claims_if = |pod: &Pod, indexed: bool| if indexed { in_use::pod_keys(pod) } else { Vec::new() };
-        informers.pods.informer.add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_terminated(pod)));
-        informers.pods.informer.add_index(BY_HELD_CLAIM, move |pod: &Pod| claims_if(pod, pod::node(pod).is_some()));
+    fn new(
+        informers: &mut Informers,
+        client: &Client,
+        clock: &Arc<dyn Clock>,
+        host: Option<HostVolumes>,
+    ) -> Self {
+        let claims_if =
+            |pod: &Pod, indexed: bool| if indexed { in_use::pod_keys(pod) } else { Vec::new() };
+        informers
+            .pods
+            .informer
+            .add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_terminated(pod)));
+        informers
+            .pods
+            .informer
+            .add_index(BY_HELD_CLAIM, move |pod: &Pod| claims_if(pod, pod::node(pod).is_some()));
         VolumeController {
             client: client.clone(),
             recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
@@ -245,14 +306,19 @@ impl VolumeController {
     async fn sync(&self) -> Result<Requeue, StepError> {
         let (planned, mut steps) = (self.plan(self.dirty.take()), Vec::new());
         let in_use = in_use::fetch_used_keys(&self.client, &planned).await;
-        let may_be_used = |claim: &ObjectRef| match (&in_use, self.storage.claims.get(&claim_key(claim))) {
-            (Ok(used), Some(claim)) => in_use::claim_keys(&claim).iter().any(|key| used.contains(key)),
-            (used, _) => used.is_err(),
-        };
+        let may_be_used =
+            |claim: &ObjectRef| match (&in_use, self.storage.claims.get(&claim_key(claim))) {
+                (Ok(used), Some(claim)) => {
+                    in_use::claim_keys(&claim).iter().any(|key| used.contains(key))
+                }
+                (used, _) => used.is_err(),
+            };
         for step in planned {
             match step {
                 Step::Erase { .. } => self.erasures.add(dirty_keys(&step)),
-                Step::Unprotect { ref claim, .. } if may_be_used(claim) => self.dirty.recheck_later(dirty_keys(&step)),
+                Step::Unprotect { ref claim, .. } if may_be_used(claim) => {
+                    self.dirty.recheck_later(dirty_keys(&step))
+                }
                 step => steps.push(self.apply_or_requeue(step, &self.dirty)),
             }
         }
@@ -273,9 +339,16 @@ impl VolumeController {
     }
 
     async fn erase_all(&self) -> Result<Requeue, StepError> {
-        let erasures = self.plan(self.erasures.take()).into_iter().filter(|step| matches!(step, Step::Erase { .. }));
-        let erasures: Vec<_> = erasures.map(|step| self.apply_or_requeue(step, &self.erasures)).collect();
-        let outcomes: Vec<_> = stream::iter(erasures).buffer_unordered(limits::MAX_CONCURRENT_VOLUME_DELETES).collect().await;
+        let erasures = self
+            .plan(self.erasures.take())
+            .into_iter()
+            .filter(|step| matches!(step, Step::Erase { .. }));
+        let erasures: Vec<_> =
+            erasures.map(|step| self.apply_or_requeue(step, &self.erasures)).collect();
+        let outcomes: Vec<_> = stream::iter(erasures)
+            .buffer_unordered(limits::MAX_CONCURRENT_VOLUME_DELETES)
+            .collect()
+            .await;
         outcomes.into_iter().collect::<Result<(), _>>().map(|()| Requeue::No)
     }
 
@@ -287,12 +360,18 @@ impl VolumeController {
                 self.last_events().remove(key);
             }
         }
-        let (Subset { claims, volumes }, classes, nodes) = (self.storage.related(dirty), self.classes.list(), self.nodes.list());
+        let (Subset { claims, volumes }, classes, nodes) =
+            (self.storage.related(dirty), self.classes.list(), self.nodes.list());
         let mut usage = BTreeMap::new();
         for claim in &claims {
             let claim_ref = ObjectRef::from_meta(&claim.metadata);
             let keys = in_use::claim_keys(claim);
-            let mut total = Usage { has_scheduled_pod: keys.iter().any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)), ..Usage::default() };
+            let mut total = Usage {
+                has_scheduled_pod: keys
+                    .iter()
+                    .any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)),
+                ..Usage::default()
+            };
             for pod in keys.iter().flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
                 let pod_usage = claim_usage(&pod);
                 total.has_scheduled_pod |= pod_usage.has_scheduled_pod;
@@ -303,7 +382,14 @@ impl VolumeController {
             usage.insert((claim_ref.namespace, claim_ref.name), total);
         }
         let host = self.host.as_ref().map(|host| host.node.as_str());
-        volumes::reconcile(&StorageSnapshot { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host, usage: &usage })
+        volumes::reconcile(&StorageSnapshot {
+            claims: &claims,
+            volumes: &volumes,
+            classes: &classes,
+            nodes: &nodes,
+            host,
+            usage: &usage,
+        })
     }
 
     /// Applies a step, adding its keys to `retry_set` if it fails.
@@ -311,7 +397,11 @@ impl VolumeController {
         let dirty_keys = dirty_keys(&step);
         match self.apply(step).await {
             // The cache is stale, and its update triggers another sync.
-            Err(StepError::Request(error)) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => Ok(()),
+            Err(StepError::Request(error))
+                if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) =>
+            {
+                Ok(())
+            }
             Err(StepError::UncachedClaim) => {
                 retry_set.recheck_later(dirty_keys);
                 Ok(())
@@ -330,25 +420,35 @@ impl VolumeController {
 
     async fn apply(&self, step: Step) -> Result<(), StepError> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        let claims = |claim_ref: &ObjectRef| -> Api<PersistentVolumeClaim> { Api::namespaced(self.client.clone(), &claim_ref.namespace) };
+        let claims = |claim_ref: &ObjectRef| -> Api<PersistentVolumeClaim> {
+            Api::namespaced(self.client.clone(), &claim_ref.namespace)
+        };
         match step {
             Step::PatchVolume { volume, patch: document } => {
                 patch(&volumes, &volume.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
             }
-            Step::PatchClaim { claim, patch: document } | Step::Unprotect { claim, patch: document } => {
+            Step::PatchClaim { claim, patch: document }
+            | Step::Unprotect { claim, patch: document } => {
                 patch(&claims(&claim), &claim.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
             }
-            Step::VolumeStatus { volume, status } => self.patch_volume_status(&volume, status).await?,
+            Step::VolumeStatus { volume, status } => {
+                self.patch_volume_status(&volume, status).await?
+            }
             Step::ClaimStatus { claim, status } => {
                 let lost = status["phase"] == "Lost";
-                let document = json!({"metadata": {"resourceVersion": claim.resource_version}, "status": status});
-                patch_status(&claims(&claim), &claim.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
+                let document = json!({
+                    "metadata": {"resourceVersion": claim.resource_version},
+                    "status": status,
+                });
+                patch_status(&claims(&claim), &claim.name, FIELD_MANAGER, &Patch::Merge(document))
+                    .await?;
                 if lost {
                     self.publish_event(
                         &claim,
                         true,
                         "ClaimLost",
-                        "Bound claim has lost its PersistentVolume. Data on the volume is lost!".to_owned(),
+                        "Bound claim has lost its PersistentVolume. Data on the volume is lost!"
+                            .to_owned(),
                     );
                 }
             }
@@ -367,32 +467,59 @@ impl VolumeController {
                 // queued.
                 self.patch_volume_status(&volume, json!({"phase": "Released"})).await?;
                 // A directory on another host is removed when that host is the leader.
-                let affinity = self.storage.volumes.get(&volume.name).and_then(|cached| cached.spec.as_ref()?.node_affinity.clone());
-                if let Some(host) = self.host.as_ref().filter(|host| affinity == Some(node_affinity(&host.node))) {
+                let affinity = self
+                    .storage
+                    .volumes
+                    .get(&volume.name)
+                    .and_then(|cached| cached.spec.as_ref()?.node_affinity.clone());
+                if let Some(host) =
+                    self.host.as_ref().filter(|host| affinity == Some(node_affinity(&host.node)))
+                {
                     erase(host, Path::new(&path)).await?;
                     writes::delete(&volumes, &volume, PropagationPolicy::Background).await?;
                     // Remove the finalizer last, so that a deleted volume outlives its directory.
                     writes::remove_finalizer(&volumes, &volume, VOLUME_PROTECTION, false).await?;
                 }
             }
-            Step::EmitEvent { claim, warning, reason, message } => self.publish_event(&claim, warning, reason, message),
+            Step::EmitEvent { claim, warning, reason, message } => {
+                self.publish_event(&claim, warning, reason, message)
+            }
         }
         Ok(())
     }
 
-    async fn patch_volume_status(&self, volume: &ObjectRef, status: Value) -> Result<(), kube::Error> {
+    async fn patch_volume_status(
+        &self,
+        volume: &ObjectRef,
+        status: Value,
+    ) -> Result<(), kube::Error> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        let document = json!({"metadata": {"uid": volume.uid, "resourceVersion": volume.resource_version}, "status": status});
+        let document = json!({
+            "metadata": {"uid": volume.uid, "resourceVersion": volume.resource_version},
+            "status": status,
+        });
         patch_status(&volumes, &volume.name, FIELD_MANAGER, &Patch::Merge(document)).await.map(drop)
     }
 
     async fn confirm_claim_deleted(&self, claim_ref: &ObjectReference) -> Result<(), StepError> {
-        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), claim_ref.namespace.as_deref().unwrap_or_default());
+        let claims: Api<PersistentVolumeClaim> = Api::namespaced(
+            self.client.clone(),
+            claim_ref.namespace.as_deref().unwrap_or_default(),
+        );
         let found = find(&claims, claim_ref.name.as_deref().unwrap_or_default()).await?;
-        if found.is_some_and(|found| found.metadata.uid == claim_ref.uid) { Err(StepError::UncachedClaim) } else { Ok(()) }
+        if found.is_some_and(|found| found.metadata.uid == claim_ref.uid) {
+            Err(StepError::UncachedClaim)
+        } else {
+            Ok(())
+        }
     }
 
-    async fn provision(&self, host: &HostVolumes, claim: &ObjectRef, mut volume: PersistentVolume) -> Result<(), StepError> {
+    async fn provision(
+        &self,
+        host: &HostVolumes,
+        claim: &ObjectRef,
+        mut volume: PersistentVolume,
+    ) -> Result<(), StepError> {
         let name = volume.metadata.name.clone().unwrap_or_default();
         let path = host.directory.join(&name);
         let create = {
@@ -402,12 +529,24 @@ impl VolumeController {
                 std::fs::set_permissions(&path, std::fs::Permissions::from_mode(VOLUME_MODE))?;
                 // The directory must be as durable as the volume object, because it is never
                 // recreated.
-                path.ancestors().take(3).try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
+                path.ancestors()
+                    .take(3)
+                    .try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
             }
         };
-        if let Err(source) = tokio::task::spawn_blocking(create).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            let class = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref()).unwrap_or_default();
-            let message = format!("failed to provision volume with StorageClass {class:?}: {}: {source}", path.display());
+        if let Err(source) = tokio::task::spawn_blocking(create)
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)))
+        {
+            let class = volume
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.storage_class_name.as_deref())
+                .unwrap_or_default();
+            let message = format!(
+                "failed to provision volume with StorageClass {class:?}: {}: {source}",
+                path.display()
+            );
             self.publish_event(claim, true, "ProvisioningFailed", message);
             return Err(StepError::Directory { path, source });
         }
@@ -419,7 +558,12 @@ impl VolumeController {
         }
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
         api.create(&writes::post_params(), &volume).await?;
-        self.publish_event(claim, false, "ProvisioningSucceeded", format!("Successfully provisioned volume {name} using {PROVISIONER}"));
+        self.publish_event(
+            claim,
+            false,
+            "ProvisioningSucceeded",
+            format!("Successfully provisioned volume {name} using {PROVISIONER}"),
+        );
         Ok(())
     }
 
@@ -430,7 +574,12 @@ impl VolumeController {
             return;
         }
         let event_type = if warning { EventType::Warning } else { EventType::Normal };
-        self.recorder.publish(EventNote { object: object_reference(&*object), event_type, reason: reason.to_owned(), message });
+        self.recorder.publish(EventNote {
+            object: object_reference(&*object),
+            event_type,
+            reason: reason.to_owned(),
+            message,
+        });
     }
 
     /// Creates the `local` class as the default StorageClass, unless it exists.
@@ -438,7 +587,10 @@ impl VolumeController {
         let class = StorageClass {
             metadata: kube::core::ObjectMeta {
                 name: Some(DEFAULT_CLASS.into()),
-                annotations: Some([("storageclass.kubernetes.io/is-default-class".to_owned(), "true".to_owned())].into()),
+                annotations: Some(
+                    [("storageclass.kubernetes.io/is-default-class".to_owned(), "true".to_owned())]
+                        .into(),
+                ),
                 ..Default::default()
             },
             provisioner: PROVISIONER.into(),

@@ -1,10 +1,11 @@
 //! Volume controller tests against an in-process API server.
 
 #![allow(clippy::unwrap_used)]
-use super::*;
-use crate::job::applier_tests::api_server;
 use piecework_client::clock::SystemClock;
 use piecework_reconcile::volumes::PROVISIONED_BY;
+
+use super::*;
+use crate::job::applier_tests::api_server;
 
 /// One of two released volumes is switched to `Retain` while the caches are stale.
 #[tokio::test]
@@ -17,12 +18,20 @@ async fn does_not_erase_volume_switched_to_retain() {
     for name in ["kept", "erased"] {
         std::fs::create_dir(in_root(name)).unwrap();
         let spec = json!({
-            "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "persistentVolumeReclaimPolicy": "Delete",
-            "hostPath": {"path": in_root(name)}, "nodeAffinity": node_affinity("n"),
+            "capacity": {"storage": "1Gi"},
+            "accessModes": ["ReadWriteOnce"],
+            "persistentVolumeReclaimPolicy": "Delete",
+            "hostPath": {"path": in_root(name)},
+            "nodeAffinity": node_affinity("n"),
             "claimRef": {"namespace": "default", "name": "gone", "uid": "1"},
         });
-        let volume = json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}}, "spec": spec});
-        api.create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
+        let volume = json!({
+            "metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}},
+            "spec": spec,
+        });
+        api.create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap())
+            .await
+            .unwrap();
     }
     let host = HostVolumes { directory: root.path().to_owned(), node: "n".into() };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -36,10 +45,16 @@ async fn does_not_erase_volume_switched_to_retain() {
     patch(&api, "kept", "test", &keep).await.unwrap();
     controller.dirty.add([DirtyKey::Everything]);
     controller.sync().await.unwrap();
-    assert!(in_root("kept").exists() && in_root("erased").exists(), "the main worker should not erase volumes");
+    assert!(
+        in_root("kept").exists() && in_root("erased").exists(),
+        "the main worker should not erase volumes"
+    );
     controller.erase_all().await.unwrap();
     assert!(in_root("kept").exists() && !in_root("erased").exists());
-    assert!(api.get_opt("erased").await.unwrap().is_none() && api.get_opt("kept").await.unwrap().is_some());
+    assert!(
+        api.get_opt("erased").await.unwrap().is_none()
+            && api.get_opt("kept").await.unwrap().is_some()
+    );
 }
 
 #[test]
@@ -66,13 +81,23 @@ fn only_children_of_volume_root_are_removable() {
 fn pod_completion_and_deletion_affect_claim_usage() {
     let pod = |phase: &str, volumes: Value| -> Arc<Pod> {
         let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
-        Arc::new(piecework_codec::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap())
+        Arc::new(
+            piecework_codec::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap(),
+        )
     };
     let claims = || json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
-    let (running, finished, other) = (pod("Running", claims()), pod("Succeeded", claims()), pod("Running", json!([])));
+    let (running, finished, other) =
+        (pod("Running", claims()), pod("Succeeded", claims()), pod("Running", json!([])));
     assert!(affects_claim_usage(&Delta::Updated { old: running.clone(), new: finished.clone() }));
-    assert!(affects_claim_usage(&Delta::Deleted(running.clone())) && affects_claim_usage(&Delta::Added(running.clone())));
-    assert!(affects_claim_usage(&Delta::Deleted(finished.clone())) && claim_usage(&finished).has_scheduled_pod && !claim_usage(&finished).has_active_pod);
+    assert!(
+        affects_claim_usage(&Delta::Deleted(running.clone()))
+            && affects_claim_usage(&Delta::Added(running.clone()))
+    );
+    assert!(
+        affects_claim_usage(&Delta::Deleted(finished.clone()))
+            && claim_usage(&finished).has_scheduled_pod
+            && !claim_usage(&finished).has_active_pod
+    );
     assert!(!affects_claim_usage(&Delta::Updated { old: running.clone(), new: running }));
     assert!(!affects_claim_usage(&Delta::Updated { old: other, new: pod("Succeeded", json!([])) }));
 }
@@ -82,20 +107,49 @@ fn pod_completion_and_deletion_affect_claim_usage() {
 async fn expands_dirty_keys_to_related_objects() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
-    let (claims, volumes) =
-        (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<PersistentVolume>::all(client.clone()));
+    let (claims, volumes) = (
+        Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
+        Api::<PersistentVolume>::all(client.clone()),
+    );
     // (claim, the volume that it names)
-    for (name, volume) in [("a", Some("va")), ("rival", Some("va")), ("b", Some("vb")), ("open", None), ("served", None)] {
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}, "volumeName": volume});
+    for (name, volume) in [
+        ("a", Some("va")),
+        ("rival", Some("va")),
+        ("b", Some("vb")),
+        ("open", None),
+        ("served", None),
+    ] {
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "1"}},
+            "volumeName": volume,
+        });
         let claim = json!({"metadata": {"name": name}, "spec": spec});
-        claims.create(&writes::post_params(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
+        claims
+            .create(&writes::post_params(), &piecework_codec::from_value(claim).unwrap())
+            .await
+            .unwrap();
     }
     // (volume, the claim it is reserved for)
-    for (name, claim) in [("va", Some("a")), ("vb", Some("b")), ("free", None), ("made", Some("served")), ("left", Some("gone"))] {
+    for (name, claim) in [
+        ("va", Some("a")),
+        ("vb", Some("b")),
+        ("free", None),
+        ("made", Some("served")),
+        ("left", Some("gone")),
+    ] {
         let claim = claim.map(|name| json!({"namespace": "default", "name": name}));
-        let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": claim});
+        let spec = json!({
+            "capacity": {"storage": "1"},
+            "accessModes": ["ReadWriteOnce"],
+            "hostPath": {"path": "/v"},
+            "claimRef": claim,
+        });
         let volume = json!({"metadata": {"name": name}, "spec": spec});
-        volumes.create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
+        volumes
+            .create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap())
+            .await
+            .unwrap();
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
@@ -115,8 +169,16 @@ async fn expands_dirty_keys_to_related_objects() {
         (DirtyKey::Volume("gone".into()), ""),
     ] {
         let subset = controller.storage.related([key.clone()].into());
-        let found = subset.claims.iter().map(|claim| &claim.metadata).chain(subset.volumes.iter().map(|volume| &volume.metadata));
-        assert_eq!(found.filter_map(|found| found.name.as_deref()).collect::<Vec<_>>().join(" "), expected, "{key:?}");
+        let found = subset
+            .claims
+            .iter()
+            .map(|claim| &claim.metadata)
+            .chain(subset.volumes.iter().map(|volume| &volume.metadata));
+        assert_eq!(
+            found.filter_map(|found| found.name.as_deref()).collect::<Vec<_>>().join(" "),
+            expected,
+            "{key:?}"
+        );
         let steps = controller.plan([key.clone()].into());
         assert!(steps.iter().all(|step| all.contains(step)), "{key:?}: {steps:?}");
     }
@@ -126,15 +188,32 @@ async fn expands_dirty_keys_to_related_objects() {
 async fn releases_volume_of_uncached_claim() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
-    let (claims, volumes) =
-        (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<PersistentVolume>::all(client.clone()));
-    let claim = json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
-    let claim = claims.create(&writes::post_params(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
+    let (claims, volumes) = (
+        Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
+        Api::<PersistentVolume>::all(client.clone()),
+    );
+    let claim = json!({
+        "metadata": {"name": "c"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}},
+    });
+    let claim = claims
+        .create(&writes::post_params(), &piecework_codec::from_value(claim).unwrap())
+        .await
+        .unwrap();
     let claim_ref = json!({"namespace": "default", "name": "c", "uid": claim.metadata.uid});
-    let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": claim_ref});
+    let spec = json!({
+        "capacity": {"storage": "1"},
+        "accessModes": ["ReadWriteOnce"],
+        "hostPath": {"path": "/v"},
+        "claimRef": claim_ref,
+    });
     let volume = json!({"metadata": {"name": "v"}, "spec": spec});
-    volumes.create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
-    let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
+    volumes
+        .create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap())
+        .await
+        .unwrap();
+    let (clock, mut informers): (Arc<dyn Clock>, _) =
+        (Arc::new(SystemClock), Informers::new(&client));
     let controller = VolumeController::new(&mut informers, &client, &clock, None);
     tokio::spawn(informers.volumes.informer.run());
     controller.storage.volumes.synced().await;
@@ -144,7 +223,9 @@ async fn releases_volume_of_uncached_claim() {
     };
     controller.dirty.defer([DirtyKey::Everything]);
     assert_eq!(phase_after_sync().await, "Pending");
-    patch(&claims, "c", "test", &Patch::Merge(json!({"metadata": {"finalizers": null}}))).await.unwrap();
+    patch(&claims, "c", "test", &Patch::Merge(json!({"metadata": {"finalizers": null}})))
+        .await
+        .unwrap();
     claims.delete("c", &Default::default()).await.unwrap();
     controller.dirty.queue.get().await;
     assert_eq!(phase_after_sync().await, "Released");
@@ -154,26 +235,44 @@ async fn releases_volume_of_uncached_claim() {
 async fn protects_claim_used_by_uncached_pod() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
-    let (claims, pods) = (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client.clone()));
+    let (claims, pods) = (
+        Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
+        Api::<Pod>::default_namespaced(client.clone()),
+    );
     for name in ["used", "unused"] {
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
+        let spec =
+            json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
         claims
-            .create(&writes::post_params(), &piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
+            .create(
+                &writes::post_params(),
+                &piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec}))
+                    .unwrap(),
+            )
             .await
             .unwrap();
         claims.delete(name, &Default::default()).await.unwrap();
     }
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "used"}}]);
-    let pod =
-        json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}], "volumes": volumes}});
+    let pod = json!({
+        "metadata": {"name": "p"},
+        "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}], "volumes": volumes},
+    });
     pods.create(&writes::post_params(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
-    let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
+    let (clock, mut informers): (Arc<dyn Clock>, _) =
+        (Arc::new(SystemClock), Informers::new(&client));
     let controller = VolumeController::new(&mut informers, &client, &clock, None);
     tokio::spawn(informers.claims.informer.run());
     controller.storage.claims.synced().await;
     let remaining_after_sync = async || {
         controller.sync().await.unwrap();
-        claims.list(&Default::default()).await.unwrap().into_iter().filter_map(|claim| claim.metadata.name).collect::<Vec<_>>().join(" ")
+        claims
+            .list(&Default::default())
+            .await
+            .unwrap()
+            .into_iter()
+            .filter_map(|claim| claim.metadata.name)
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     controller.dirty.defer([DirtyKey::Everything]);
     assert_eq!(remaining_after_sync().await, "used");

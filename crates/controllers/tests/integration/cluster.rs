@@ -1,5 +1,15 @@
 //! A test cluster with an API server, all controllers and a scripted node agent.
 
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
 use axum::{
     Router,
     extract::Request,
@@ -16,8 +26,8 @@ use kube::{
     api::{DeleteParams, ListParams, PostParams, Preconditions, WatchEvent, WatchParams},
 };
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
-use piecework_client::Api;
 use piecework_client::{
+    Api,
     clock::SystemClock,
     informer::{Delta, Informer},
     patch::{Patch, patch_status},
@@ -26,8 +36,6 @@ use piecework_codec::Codec;
 use piecework_controllers::metrics::Metrics;
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 use tokio::{sync::mpsc, task::JoinSet};
 use tower::ServiceExt;
 
@@ -65,17 +73,26 @@ impl TestCluster {
 
     async fn start_with(faults: Option<usize>) -> TestCluster {
         let directory = tempfile::tempdir().unwrap();
-        let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+        let store =
+            EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
+                .unwrap();
         let pki = Pki::open(directory.path()).unwrap();
         let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
-        let server =
-            ApiServer::new(Options { store, advertise: "127.0.0.1:6443".into(), kubelet_client, token_key: pki.token_key().unwrap() })
-                .await
-                .unwrap();
+        let server = ApiServer::new(Options {
+            store,
+            advertise: "127.0.0.1:6443".into(),
+            kubelet_client,
+            token_key: pki.token_key().unwrap(),
+        })
+        .await
+        .unwrap();
         let admin = Identity::new("admin", &["system:masters"]);
         let router = server.in_process(admin);
         let client = Client::new(router.clone(), "default");
-        let controllers_client = faults.map_or_else(|| client.clone(), |every| Client::new(inject_faults(router.clone(), every), "default"));
+        let controllers_client = faults.map_or_else(
+            || client.clone(),
+            |every| Client::new(inject_faults(router.clone(), every), "default"),
+        );
         let mut agents = JoinSet::new();
         agents.spawn(run_agent(client.clone()));
         let mut cluster = TestCluster {
@@ -99,9 +116,16 @@ impl TestCluster {
     pub fn restart_controllers(&mut self) {
         self.stop_controllers();
         // Disable backoff, which is tested in `piecework-reconcile`.
-        let options =
-            piecework_controllers::Options { job_backoff_cap: Duration::ZERO, metrics: self.metrics.clone(), ..Default::default() };
-        self.controllers.spawn(piecework_controllers::run(self.controllers_client.clone(), Arc::new(SystemClock), options));
+        let options = piecework_controllers::Options {
+            job_backoff_cap: Duration::ZERO,
+            metrics: self.metrics.clone(),
+            ..Default::default()
+        };
+        self.controllers.spawn(piecework_controllers::run(
+            self.controllers_client.clone(),
+            Arc::new(SystemClock),
+            options,
+        ));
     }
 
     /// Fails controller requests for `path` with 504 without applying them. The receiver gets one
@@ -133,9 +157,20 @@ impl TestCluster {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
         nodes.create(&PostParams::default(), &node).await.unwrap();
-        let status = json!({"status": {"allocatable": {"cpu": cpu, "memory": "16Gi", "pods": "1000"}, "capacity": {"cpu": cpu, "memory": "16Gi", "pods": "1000"},
-            "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady", "message": "", "lastHeartbeatTime": "2026-01-01T00:00:00Z",
-                "lastTransitionTime": "2026-01-01T00:00:00Z"}]}});
+        let status = json!({
+            "status": {
+                "allocatable": {"cpu": cpu, "memory": "16Gi", "pods": "1000"},
+                "capacity": {"cpu": cpu, "memory": "16Gi", "pods": "1000"},
+                "conditions": [{
+                    "type": "Ready",
+                    "status": "True",
+                    "reason": "KubeletReady",
+                    "message": "",
+                    "lastHeartbeatTime": "2026-01-01T00:00:00Z",
+                    "lastTransitionTime": "2026-01-01T00:00:00Z",
+                }],
+            },
+        });
         patch_status::<Node>(&nodes, name, "test", &Patch::Merge(status)).await.unwrap();
     }
 
@@ -148,7 +183,10 @@ impl TestCluster {
     }
 
     pub async fn create_job(&self, job: Value) -> Job {
-        self.jobs().create(&PostParams::default(), &piecework_codec::from_value(job).unwrap()).await.unwrap()
+        self.jobs()
+            .create(&PostParams::default(), &piecework_codec::from_value(job).unwrap())
+            .await
+            .unwrap()
     }
 
     /// Waits until the Job satisfies `condition`.
@@ -158,7 +196,10 @@ impl TestCluster {
 
     /// Waits until the Pods satisfy `condition`.
     pub async fn wait_for_pods(&self, condition: impl Fn(&[Pod]) -> bool) -> Vec<Pod> {
-        let found = wait_for_list(&self.pods(), |pods: &BTreeMap<String, Pod>| condition(&pods.values().cloned().collect::<Vec<_>>())).await;
+        let found = wait_for_list(&self.pods(), |pods: &BTreeMap<String, Pod>| {
+            condition(&pods.values().cloned().collect::<Vec<_>>())
+        })
+        .await;
         found.into_values().collect()
     }
 
@@ -166,16 +207,27 @@ impl TestCluster {
     pub async fn wait_for_event(&self, reason: &str) -> String {
         let events: Api<Event> = Api::namespaced(self.client.clone(), "default");
         let has_reason = |event: &Event| event.reason.as_deref() == Some(reason);
-        let found = wait_for_list(&events, |events: &BTreeMap<String, Event>| events.values().any(has_reason)).await;
+        let found = wait_for_list(&events, |events: &BTreeMap<String, Event>| {
+            events.values().any(has_reason)
+        })
+        .await;
         found.into_values().find(has_reason).and_then(|event| event.message).unwrap()
     }
 }
 
 /// Builds a single-container Job. `overrides` is merged into its spec.
 pub fn job(name: &str, exit: Option<i32>, overrides: Value) -> Value {
-    let annotations = exit.map(|code| json!({EXIT_CODE_ANNOTATION: code.to_string()})).unwrap_or(json!({}));
-    let mut job = json!({"metadata": {"name": name}, "spec": {"template": {"metadata": {"annotations": annotations},
-        "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "perl"}]}}}});
+    let annotations =
+        exit.map(|code| json!({EXIT_CODE_ANNOTATION: code.to_string()})).unwrap_or(json!({}));
+    let mut job = json!({
+        "metadata": {"name": name},
+        "spec": {
+            "template": {
+                "metadata": {"annotations": annotations},
+                "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "perl"}]},
+            },
+        },
+    });
     for (key, value) in overrides.as_object().into_iter().flatten() {
         job["spec"][key] = value.clone();
     }
@@ -201,24 +253,34 @@ pub async fn wait_for_object<K>(api: &Api<K>, name: &str, condition: impl Fn(&K)
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
-    let mut found = wait_for_list(api, |all: &BTreeMap<String, K>| all.get(name).is_some_and(&condition)).await;
+    let mut found =
+        wait_for_list(api, |all: &BTreeMap<String, K>| all.get(name).is_some_and(&condition)).await;
     found.remove(name).unwrap()
 }
 
 /// Lists and watches until the collection satisfies `condition`.
-pub async fn wait_for_list<K>(api: &Api<K>, condition: impl Fn(&BTreeMap<String, K>) -> bool) -> BTreeMap<String, K>
+pub async fn wait_for_list<K>(
+    api: &Api<K>,
+    condition: impl Fn(&BTreeMap<String, K>) -> bool,
+) -> BTreeMap<String, K>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
     let name = |object: &K| object.meta().name.clone().unwrap_or_default();
     let list = api.list(&ListParams::default()).await.unwrap();
-    let mut all: BTreeMap<String, K> = list.items.into_iter().map(|object| (name(&object), object)).collect();
+    let mut all: BTreeMap<String, K> =
+        list.items.into_iter().map(|object| (name(&object), object)).collect();
     let version = list.metadata.resource_version.unwrap();
     let mut changes = std::pin::pin!(api.watch(&WatchParams::default(), &version).await.unwrap());
     while !condition(&all) {
         let change = tokio::time::timeout(TIMEOUT, changes.try_next()).await;
-        match change.unwrap_or_else(|_| panic!("timed out waiting for the condition: {all:#?}")).unwrap() {
-            Some(WatchEvent::Added(object) | WatchEvent::Modified(object)) => drop(all.insert(name(&object), object)),
+        match change
+            .unwrap_or_else(|_| panic!("timed out waiting for the condition: {all:#?}"))
+            .unwrap()
+        {
+            Some(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
+                drop(all.insert(name(&object), object))
+            }
             Some(WatchEvent::Deleted(object)) => drop(all.remove(&name(&object))),
             Some(WatchEvent::Bookmark(_)) => {}
             other => panic!("the watch ended: {other:?}"),
@@ -229,7 +291,8 @@ where
 
 /// Starts bound Pods, finishes them with their annotated exit code, and terminates deleted ones.
 async fn run_agent(client: Client) {
-    let (mut informer, _cache) = Informer::<Pod>::new(Api::all(client.clone()), ListParams::default());
+    let (mut informer, _cache) =
+        Informer::<Pod>::new(Api::all(client.clone()), ListParams::default());
     let (sender, mut changed) = mpsc::unbounded_channel();
     informer.add_handler(move |delta: &Delta<Pod>| {
         if !matches!(delta, Delta::Deleted(_)) {
@@ -252,54 +315,102 @@ async fn advance_pod(client: &Client, pod: &Pod) {
     let name = pod.metadata.name.as_deref().unwrap();
     let api: Api<Pod> = Api::namespaced(client.clone(), pod.metadata.namespace.as_deref().unwrap());
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
-    let exit = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(EXIT_CODE_ANNOTATION)).map(|code| code.parse::<i32>().unwrap());
+    let exit = pod
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(EXIT_CODE_ANNOTATION))
+        .map(|code| code.parse::<i32>().unwrap());
     let deleting = pod.metadata.deletion_timestamp.is_some();
     let status = match (phase, deleting, exit) {
         ("Succeeded" | "Failed", true, _) => {
             let uid = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
             let _ = api
-                .delete(name, &DeleteParams { grace_period_seconds: Some(0), preconditions: Some(uid), ..DeleteParams::default() })
+                .delete(
+                    name,
+                    &DeleteParams {
+                        grace_period_seconds: Some(0),
+                        preconditions: Some(uid),
+                        ..DeleteParams::default()
+                    },
+                )
                 .await;
             return;
         }
         ("Succeeded" | "Failed", false, _) => return,
         (_, true, _) => terminal_status(143),
-        ("Pending", false, _) => json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}],
-            "containerStatuses": [status("running", json!({"startedAt": "2026-01-01T00:00:00Z"}), true)]}),
+        ("Pending", false, _) => {
+            json!({
+                "phase": "Running",
+                "conditions": [{"type": "Ready", "status": "True"}],
+                "containerStatuses": [
+                    status("running", json!({"startedAt": "2026-01-01T00:00:00Z"}), true)
+                ],
+            })
+        }
         (_, false, Some(code)) => terminal_status(code),
         (_, false, None) => return,
     };
     // The Pod may have been deleted.
-    let _ = patch_status::<Pod>(&api, name, "agent", &Patch::Strategic(json!({"status": status}))).await;
+    let _ = patch_status::<Pod>(&api, name, "agent", &Patch::Strategic(json!({"status": status})))
+        .await;
 }
 
 fn terminal_status(code: i32) -> Value {
     let reason = if code == 0 { "Completed" } else { "Error" };
-    let terminated = json!({"exitCode": code, "reason": reason, "startedAt": "2026-01-01T00:00:00Z", "finishedAt": "2026-01-01T00:00:01Z"});
-    json!({"phase": if code == 0 { "Succeeded" } else { "Failed" }, "conditions": [{"type": "Ready", "status": "False"}],
-        "containerStatuses": [status("terminated", terminated, false)]})
+    let terminated = json!({
+        "exitCode": code,
+        "reason": reason,
+        "startedAt": "2026-01-01T00:00:00Z",
+        "finishedAt": "2026-01-01T00:00:01Z",
+    });
+    json!({
+        "phase": if code == 0 { "Succeeded" } else { "Failed" },
+        "conditions": [{"type": "Ready", "status": "False"}],
+        "containerStatuses": [status("terminated", terminated, false)],
+    })
 }
 
 fn status(state: &str, detail: Value, ready: bool) -> Value {
-    json!({"name": "c", "image": "perl", "imageID": "", "ready": ready, "restartCount": 0, "state": {"$patch": "replace", state: detail}})
+    json!({
+        "name": "c",
+        "image": "perl",
+        "imageID": "",
+        "ready": ready,
+        "restartCount": 0,
+        "state": {"$patch": "replace", state: detail},
+    })
 }
 
 fn inject_faults(
     router: Router,
     every: usize,
-) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = std::convert::Infallible, Future: Send> + Clone {
+) -> impl tower::Service<
+    Request<kube::client::Body>,
+    Response = Response,
+    Error = std::convert::Infallible,
+    Future: Send,
+> + Clone {
     let writes = Arc::new(AtomicUsize::new(0));
     tower::service_fn(move |request: Request<kube::client::Body>| {
         let (router, writes) = (router.clone(), writes.clone());
         async move {
             let event = request.uri().path().ends_with("/events");
-            let number = if request.method() == Method::GET || event { 1 } else { writes.fetch_add(1, Ordering::Relaxed) + 1 };
+            let number = if request.method() == Method::GET || event {
+                1
+            } else {
+                writes.fetch_add(1, Ordering::Relaxed) + 1
+            };
             let fails = number.is_multiple_of(every);
             if fails && (number / every).is_multiple_of(2) {
                 return Ok((StatusCode::SERVICE_UNAVAILABLE, "injected failure").into_response());
             }
             let response = router.oneshot(request.map(axum::body::Body::new)).await?;
-            Ok(if fails { (StatusCode::INTERNAL_SERVER_ERROR, "response lost").into_response() } else { response })
+            Ok(if fails {
+                (StatusCode::INTERNAL_SERVER_ERROR, "response lost").into_response()
+            } else {
+                response
+            })
         }
     })
 }

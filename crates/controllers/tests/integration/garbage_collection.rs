@@ -1,6 +1,5 @@
 //! Tests for cascading deletion and namespace cleanup.
 
-use crate::cluster::{TestCluster, TIMEOUT, is_finished, job, wait_for_list, wait_for_object};
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use kube::{
@@ -12,8 +11,15 @@ use piecework_client::Api;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
 use serde_json::{Value, json};
 
+use crate::cluster::{TIMEOUT, TestCluster, is_finished, job, wait_for_list, wait_for_object};
+
 fn has_running(pods: &[Pod], count: usize) -> bool {
-    pods.iter().filter(|pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"))).count() == count
+    pods.iter()
+        .filter(|pod| {
+            pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"))
+        })
+        .count()
+        == count
 }
 
 async fn wait_for_job_deletion(cluster: &TestCluster, name: &str) {
@@ -37,7 +43,10 @@ async fn foreground_deletion_waits_for_the_pods() {
     cluster.wait_for_pods(|pods| has_running(pods, 2)).await;
     cluster.jobs().delete("a", &DeleteParams::foreground()).await.unwrap();
     wait_for_job_deletion(&cluster, "a").await;
-    assert!(cluster.wait_for_pods(|_| true).await.is_empty(), "the Pods should be deleted before the Job");
+    assert!(
+        cluster.wait_for_pods(|_| true).await.is_empty(),
+        "the Pods should be deleted before the Job"
+    );
 }
 
 #[tokio::test]
@@ -59,9 +68,16 @@ async fn new_job_adopts_orphaned_pods() {
     new["spec"]["template"]["metadata"]["labels"] = json!(labels);
     cluster.create_job(new).await;
     let name = pods[0].metadata.name.clone().unwrap();
-    let adopted = wait_for_object(&cluster.pods(), &name, |pod| controller(&pod.metadata).is_some_and(|owner| owner.name == "new")).await;
+    let adopted = wait_for_object(&cluster.pods(), &name, |pod| {
+        controller(&pod.metadata).is_some_and(|owner| owner.name == "new")
+    })
+    .await;
     assert!(has_finalizer(&adopted.metadata, TRACKING_FINALIZER));
-    cluster.wait_for_job("new", |job| job.status.as_ref().is_some_and(|status| status.active == Some(1))).await;
+    cluster
+        .wait_for_job("new", |job| {
+            job.status.as_ref().is_some_and(|status| status.active == Some(1))
+        })
+        .await;
     assert_eq!(cluster.wait_for_pods(|_| true).await.len(), 1);
 }
 
@@ -71,7 +87,11 @@ async fn deleting_pods_of_a_finished_job_changes_nothing() {
     cluster.create_job(job("a", Some(0), json!({}))).await;
     let before = cluster.wait_for_job("a", is_finished).await;
     let pod = cluster.wait_for_pods(|pods| pods.len() == 1).await.remove(0);
-    cluster.pods().delete(pod.metadata.name.as_ref().unwrap(), &DeleteParams::default()).await.unwrap();
+    cluster
+        .pods()
+        .delete(pod.metadata.name.as_ref().unwrap(), &DeleteParams::default())
+        .await
+        .unwrap();
     cluster.wait_for_pods(|pods| pods.is_empty()).await;
     // A second Job completes after the first one saw the deletion, in the same queue.
     cluster.create_job(job("b", Some(0), json!({}))).await;
@@ -85,15 +105,27 @@ async fn deleting_namespace_deletes_its_contents() {
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
     namespaces.create(&PostParams::default(), &namespace).await.unwrap();
-    let jobs: Api<k8s_openapi::api::batch::v1::Job> = Api::namespaced(cluster.client.clone(), "work");
-    jobs.create(&PostParams::default(), &piecework_codec::from_value(job("a", None, json!({"parallelism": 2, "completions": 2}))).unwrap())
-        .await
-        .unwrap();
+    let jobs: Api<k8s_openapi::api::batch::v1::Job> =
+        Api::namespaced(cluster.client.clone(), "work");
+    jobs.create(
+        &PostParams::default(),
+        &piecework_codec::from_value(job("a", None, json!({"parallelism": 2, "completions": 2})))
+            .unwrap(),
+    )
+    .await
+    .unwrap();
     let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "work");
     wait_for_list(&pods, |pods| has_running(&pods.values().cloned().collect::<Vec<_>>(), 2)).await;
-    let roles: Api<k8s_openapi::api::rbac::v1::Role> = Api::namespaced(cluster.client.clone(), "work");
+    let roles: Api<k8s_openapi::api::rbac::v1::Role> =
+        Api::namespaced(cluster.client.clone(), "work");
     for name in ["read only", "who?", "a#b"] {
-        roles.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+        roles
+            .create(
+                &PostParams::default(),
+                &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap(),
+            )
+            .await
+            .unwrap();
     }
     namespaces.delete("work", &DeleteParams::default()).await.unwrap();
     wait_for_list(&namespaces, |all| !all.contains_key("work")).await;
@@ -103,18 +135,41 @@ async fn deleting_namespace_deletes_its_contents() {
 
 /// An object of every kind, without its metadata.
 fn samples() -> Vec<(&'static str, &'static str, Value)> {
-    let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
-    let role = |kind: &str| json!({"roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": "r"}});
+    let template =
+        json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+    let role = |kind: &str| {
+        json!({
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": "r"},
+        })
+    };
     let size = json!({"storage": "1Gi"});
     vec![
         ("v1", "ConfigMap", json!({})),
         ("v1", "Endpoints", json!({})),
-        ("v1", "Event", json!({"involvedObject": {"kind": "Pod", "namespace": "default", "name": "p"}})),
+        (
+            "v1",
+            "Event",
+            json!({"involvedObject": {"kind": "Pod", "namespace": "default", "name": "p"}}),
+        ),
         ("v1", "LimitRange", json!({"spec": {"limits": []}})),
         ("v1", "Namespace", json!({})),
         ("v1", "Node", json!({})),
-        ("v1", "PersistentVolumeClaim", json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": size}}})),
-        ("v1", "PersistentVolume", json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": size, "hostPath": {"path": "/x"}}})),
+        (
+            "v1",
+            "PersistentVolumeClaim",
+            json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": size}}}),
+        ),
+        (
+            "v1",
+            "PersistentVolume",
+            json!({
+                "spec": {
+                    "accessModes": ["ReadWriteOnce"],
+                    "capacity": size,
+                    "hostPath": {"path": "/x"},
+                },
+            }),
+        ),
         ("v1", "Pod", template.clone()),
         ("v1", "PodTemplate", json!({"template": template})),
         ("v1", "ResourceQuota", json!({"spec": {}})),
@@ -122,7 +177,13 @@ fn samples() -> Vec<(&'static str, &'static str, Value)> {
         ("v1", "ServiceAccount", json!({})),
         ("v1", "Service", json!({"spec": {"ports": [{"port": 80}]}})),
         ("batch/v1", "Job", json!({"spec": {"template": template}})),
-        ("batch/v1", "CronJob", json!({"spec": {"schedule": "@yearly", "jobTemplate": {"spec": {"template": template}}}})),
+        (
+            "batch/v1",
+            "CronJob",
+            json!({
+                "spec": {"schedule": "@yearly", "jobTemplate": {"spec": {"template": template}}},
+            }),
+        ),
         ("coordination.k8s.io/v1", "Lease", json!({"spec": {}})),
         ("policy/v1", "PodDisruptionBudget", json!({"spec": {}})),
         ("rbac.authorization.k8s.io/v1", "Role", json!({"rules": []})),
@@ -142,10 +203,13 @@ async fn wait_for_deletion(api: &Api<DynamicObject>, name: &str) {
         return;
     }
     let version = list.metadata.resource_version.unwrap();
-    let mut changes = std::pin::pin!(api.watch(&WatchParams::default().fields(&selector), &version).await.unwrap());
+    let mut changes = std::pin::pin!(
+        api.watch(&WatchParams::default().fields(&selector), &version).await.unwrap()
+    );
     loop {
         let change = tokio::time::timeout(TIMEOUT, changes.try_next()).await;
-        let change = change.unwrap_or_else(|_| panic!("timed out waiting for deletion: {:?}", list.items));
+        let change =
+            change.unwrap_or_else(|_| panic!("timed out waiting for deletion: {:?}", list.items));
         if let Some(WatchEvent::Deleted(_)) = change.unwrap() {
             return;
         }
@@ -159,10 +223,13 @@ async fn deletes_every_kind_with_every_policy() {
     let cluster = TestCluster::start().await;
     // `events.k8s.io` is an alias of core Events. A CSR would need a key, and is watched like any
     // other untyped kind.
-    let excluded = [("events.k8s.io", "Event"), ("certificates.k8s.io", "CertificateSigningRequest")];
+    let excluded =
+        [("events.k8s.io", "Event"), ("certificates.k8s.io", "CertificateSigningRequest")];
     let samples = samples();
     assert_eq!(samples.len() + excluded.len(), kinds::kinds().len());
-    for (policy, parameters) in [("foreground", DeleteParams::foreground()), ("orphan", DeleteParams::orphan())] {
+    for (policy, parameters) in
+        [("foreground", DeleteParams::foreground()), ("orphan", DeleteParams::orphan())]
+    {
         for (api_version, kind_name, body) in &samples {
             let kind = kinds::by_kind(api_version, kind_name).unwrap();
             let resource = ApiResource {
@@ -173,12 +240,17 @@ async fn deletes_every_kind_with_every_policy() {
                 plural: kind.plural.into(),
             };
             let client = cluster.client.clone();
-            let api: Api<DynamicObject> =
-                if kind.namespaced() { Api::namespaced_with(client, "default", &resource) } else { Api::all_with(client, &resource) };
+            let api: Api<DynamicObject> = if kind.namespaced() {
+                Api::namespaced_with(client, "default", &resource)
+            } else {
+                Api::all_with(client, &resource)
+            };
             let mut object = body.clone();
             (object["apiVersion"], object["kind"]) = (json!(api_version), json!(kind_name));
             object["metadata"] = json!({"name": policy});
-            api.create(&PostParams::default(), &piecework_codec::from_value(object).unwrap()).await.unwrap();
+            api.create(&PostParams::default(), &piecework_codec::from_value(object).unwrap())
+                .await
+                .unwrap();
             api.delete(policy, &parameters).await.unwrap();
             wait_for_deletion(&api, policy).await;
         }
@@ -196,7 +268,13 @@ async fn deletes_ownership_cycle() {
     let (one, other) = (create("one").await, create("other").await);
     for (mut owned, owner) in [(one.clone(), &other), (other.clone(), &one)] {
         let (name, uid) = (&owner.metadata.name, &owner.metadata.uid);
-        let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": uid, "blockOwnerDeletion": true});
+        let reference = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "name": name,
+            "uid": uid,
+            "blockOwnerDeletion": true,
+        });
         owned.metadata.owner_references = serde_json::from_value(json!([reference])).unwrap();
         let name = owned.metadata.name.clone().unwrap();
         api.replace(&name, &PostParams::default(), &owned).await.unwrap();
@@ -211,16 +289,36 @@ async fn cycles_and_invalid_references_do_not_block_deletion() {
     cluster.stop_controllers();
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     // (object, owner, kind in the reference)
-    let rows = [("a", "b", "ConfigMap"), ("b", "a", "ConfigMap"), ("own", "own", "ConfigMap"), ("mistaken", "own", "Map")];
+    let rows = [
+        ("a", "b", "ConfigMap"),
+        ("b", "a", "ConfigMap"),
+        ("own", "own", "ConfigMap"),
+        ("mistaken", "own", "Map"),
+    ];
     for (name, ..) in rows {
-        api.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+        api.create(
+            &PostParams::default(),
+            &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap(),
+        )
+        .await
+        .unwrap();
     }
     for (name, owner, kind) in rows {
         let uid = api.get(owner).await.unwrap().metadata.uid;
-        let reference = json!({"apiVersion": "v1", "kind": kind, "name": owner, "uid": uid, "blockOwnerDeletion": true});
-        api.patch(name, &Default::default(), &kube::api::Patch::Merge(json!({"metadata": {"ownerReferences": [reference]}})))
-            .await
-            .unwrap();
+        let reference = json!({
+            "apiVersion": "v1",
+            "kind": kind,
+            "name": owner,
+            "uid": uid,
+            "blockOwnerDeletion": true,
+        });
+        api.patch(
+            name,
+            &Default::default(),
+            &kube::api::Patch::Merge(json!({"metadata": {"ownerReferences": [reference]}})),
+        )
+        .await
+        .unwrap();
     }
     for name in ["a", "b", "own"] {
         api.delete(name, &DeleteParams::foreground()).await.unwrap();
@@ -237,32 +335,65 @@ async fn cross_namespace_owner_is_absent() {
     let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
     namespaces.create(&PostParams::default(), &namespace).await.unwrap();
     let other_namespace: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "work");
-    let owner =
-        other_namespace.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
+    let owner = other_namespace
+        .create(
+            &PostParams::default(),
+            &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap(),
+        )
+        .await
+        .unwrap();
     let default_namespace: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
-    let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
-    let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
+    let reference = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "name": "owner",
+        "uid": owner.metadata.uid,
+    });
+    let owned = piecework_codec::from_value(
+        json!({"metadata": {"name": "owned", "ownerReferences": [reference]}}),
+    )
+    .unwrap();
     default_namespace.create(&PostParams::default(), &owned).await.unwrap();
     wait_for_list(&default_namespace, |all| !all.contains_key("owned")).await;
-    assert!(cluster.wait_for_event("OwnerRefInvalidNamespace").await.ends_with("does not exist in namespace \"default\""));
+    assert!(
+        cluster
+            .wait_for_event("OwnerRefInvalidNamespace")
+            .await
+            .ends_with("does not exist in namespace \"default\"")
+    );
 }
 
 #[tokio::test]
 async fn warns_about_namespaced_owner_of_cluster_object() {
     let cluster = TestCluster::start().await;
     let owners: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
-    let owner =
-        owners.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
+    let owner = owners
+        .create(
+            &PostParams::default(),
+            &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap(),
+        )
+        .await
+        .unwrap();
     let uid = owner.metadata.uid.unwrap();
     // Once this object is collected, the owner is in the collector's cache.
-    let absent = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
-    let later = piecework_codec::from_value(json!({"metadata": {"name": "later", "ownerReferences": [absent]}})).unwrap();
+    let absent =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
+    let later = piecework_codec::from_value(
+        json!({"metadata": {"name": "later", "ownerReferences": [absent]}}),
+    )
+    .unwrap();
     owners.create(&PostParams::default(), &later).await.unwrap();
     wait_for_list(&owners, |all| !all.contains_key("later")).await;
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
-    let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
+    let owned = piecework_codec::from_value(
+        json!({"metadata": {"name": "owned", "ownerReferences": [reference]}}),
+    )
+    .unwrap();
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     namespaces.create(&PostParams::default(), &owned).await.unwrap();
-    let expected = format!("ownerRef [v1/ConfigMap, namespace: , name: owner, uid: {uid}] does not exist in namespace \"\"");
+    let expected = format!(
+        "ownerRef [v1/ConfigMap, namespace: , name: owner, uid: {uid}] does not exist in \
+         namespace \"\""
+    );
     assert_eq!(cluster.wait_for_event("OwnerRefInvalidNamespace").await, expected);
 }

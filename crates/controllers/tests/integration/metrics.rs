@@ -1,11 +1,12 @@
 //! Tests controller metrics over complete Jobs (spec/jobs.md 5.2).
 
-use crate::cluster::{TestCluster, TIMEOUT, job, wait_for_object};
 use k8s_openapi::api::batch::v1::CronJob;
 use kube::api::PostParams;
 use piecework_client::Api;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, has_finalizer};
 use serde_json::json;
+
+use crate::cluster::{TIMEOUT, TestCluster, job, wait_for_object};
 
 #[tokio::test]
 async fn jobs_and_their_pods_are_counted_once() {
@@ -15,21 +16,29 @@ async fn jobs_and_their_pods_are_counted_once() {
     // These Events are published after the final status write is recorded.
     cluster.wait_for_event("Completed").await;
     cluster.wait_for_event("BackoffLimitExceeded").await;
-    cluster.wait_for_pods(|pods| pods.iter().all(|pod| !has_finalizer(&pod.metadata, TRACKING_FINALIZER))).await;
+    cluster
+        .wait_for_pods(|pods| {
+            pods.iter().all(|pod| !has_finalizer(&pod.metadata, TRACKING_FINALIZER))
+        })
+        .await;
     let text = cluster.metrics.text();
     for line in [
         "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"\",result=\"succeeded\"} 1",
         "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"BackoffLimitExceeded\",result=\"failed\"} 1",
         "job_controller_job_pods_finished_total{completion_mode=\"NonIndexed\",result=\"succeeded\"} 5",
-        "job_controller_job_pods_finished_total{completion_mode=\"NonIndexed\",result=\"failed\"} 3",
+        "job_controller_job_pods_finished_total{completion_mode=\"NonIndexed\",result=\"failed\"} \
+         3",
         "job_controller_job_pods_creation_total{reason=\"recreate_terminating_or_failed\",status=\"succeeded\"} 2",
         "job_controller_job_pods_creation_total{reason=\"new\",status=\"succeeded\"} 6",
         "job_controller_terminated_pods_tracking_finalizer_total{event=\"add\"} 8",
     ] {
         assert!(text.lines().any(|actual| actual == line), "{line} in\n{text}");
     }
-    for name in ["job_controller_job_syncs_total", "job_controller_job_sync_duration_seconds_count"] {
-        let prefix = format!("{name}{{action=\"pods_created\",completion_mode=\"NonIndexed\",result=\"success\"}} ");
+    for name in ["job_controller_job_syncs_total", "job_controller_job_sync_duration_seconds_count"]
+    {
+        let prefix = format!(
+            "{name}{{action=\"pods_created\",completion_mode=\"NonIndexed\",result=\"success\"}} "
+        );
         assert!(text.lines().any(|line| line.starts_with(&prefix)), "{prefix} in\n{text}");
     }
 }
@@ -39,12 +48,23 @@ async fn records_cron_job_start_delay() {
     let cluster = TestCluster::with_node().await;
     let cron_jobs: Api<CronJob> = Api::default_namespaced(cluster.client.clone());
     let template = job("tick", Some(0), json!({}))["spec"].clone();
-    let cron_job = json!({"metadata": {"name": "tick"}, "spec": {"schedule": "@every 1s", "jobTemplate": {"spec": template}}});
-    cron_jobs.create(&PostParams::default(), &piecework_codec::from_value(cron_job).unwrap()).await.unwrap();
+    let cron_job = json!({
+        "metadata": {"name": "tick"},
+        "spec": {"schedule": "@every 1s", "jobTemplate": {"spec": template}},
+    });
+    cron_jobs
+        .create(&PostParams::default(), &piecework_codec::from_value(cron_job).unwrap())
+        .await
+        .unwrap();
     // The status is written after the Job was created and counted.
-    wait_for_object(&cron_jobs, "tick", |tick: &CronJob| tick.status.as_ref().is_some_and(|status| status.last_schedule_time.is_some())).await;
+    wait_for_object(&cron_jobs, "tick", |tick: &CronJob| {
+        tick.status.as_ref().is_some_and(|status| status.last_schedule_time.is_some())
+    })
+    .await;
     let text = cluster.metrics.text();
-    let counted = text.lines().find_map(|line| line.strip_prefix("cronjob_controller_job_creation_skew_duration_seconds_count "));
+    let counted = text.lines().find_map(|line| {
+        line.strip_prefix("cronjob_controller_job_creation_skew_duration_seconds_count ")
+    });
     assert!(counted.is_some_and(|count| count.parse::<u32>().unwrap() >= 1), "{text}");
 }
 

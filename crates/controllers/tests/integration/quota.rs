@@ -1,12 +1,16 @@
 //! Tests for Jobs that exceed a ResourceQuota.
 
-use crate::cluster::{TestCluster, SILENT_NODE, is_finished, job, wait_for_list, wait_for_object};
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use kube::api::{DeleteParams, PostParams};
-use piecework_client::Api;
-use piecework_client::patch::{Patch, patch};
+use piecework_client::{
+    Api,
+    patch::{Patch, patch},
+};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+
+use crate::cluster::{SILENT_NODE, TestCluster, is_finished, job, wait_for_list, wait_for_object};
 
 fn used(quota: &ResourceQuota, name: &str) -> Option<String> {
     quota.status.as_ref()?.used.as_ref()?.get(name).map(|amount| amount.0.clone())
@@ -14,7 +18,9 @@ fn used(quota: &ResourceQuota, name: &str) -> Option<String> {
 
 async fn create_quota(cluster: &TestCluster, hard: Value) -> Api<ResourceQuota> {
     let quotas: Api<ResourceQuota> = Api::namespaced(cluster.client.clone(), "default");
-    let quota = piecework_codec::from_value(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).unwrap();
+    let quota =
+        piecework_codec::from_value(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}))
+            .unwrap();
     quotas.create(&PostParams::default(), &quota).await.unwrap();
     wait_for_object(&quotas, "q", |quota| used(quota, "pods").is_some()).await;
     quotas
@@ -27,7 +33,10 @@ async fn creation_resumes_when_the_quota_frees() {
     cluster.create_job(job("wide", Some(0), json!({"parallelism": 6, "completions": 6}))).await;
     let message = cluster.wait_for_event("FailedCreate").await;
     assert!(
-        message.starts_with("Error creating: pods \"wide-\" is forbidden: exceeded quota: q, requested: pods=1, used: pods="),
+        message.starts_with(
+            "Error creating: pods \"wide-\" is forbidden: exceeded quota: q, \
+             requested: pods=1, used: pods="
+        ),
         "{message}"
     );
     let done = cluster.wait_for_job("wide", is_finished).await;
@@ -42,7 +51,14 @@ async fn raising_limit_resumes_creation() {
     let quotas = create_quota(&cluster, json!({"pods": "1"})).await;
     cluster.create_job(job("two", None, json!({"parallelism": 2, "completions": 2}))).await;
     cluster.wait_for_event("FailedCreate").await;
-    patch::<ResourceQuota>(&quotas, "q", "test", &Patch::Merge(json!({"spec": {"hard": {"pods": "2"}}}))).await.unwrap();
+    patch::<ResourceQuota>(
+        &quotas,
+        "q",
+        "test",
+        &Patch::Merge(json!({"spec": {"hard": {"pods": "2"}}})),
+    )
+    .await
+    .unwrap();
     cluster.wait_for_pods(|pods| pods.len() == 2).await;
     wait_for_object(&quotas, "q", |quota| used(quota, "pods").as_deref() == Some("2")).await;
 }
@@ -56,7 +72,10 @@ async fn stuck_pod_releases_quota_once() {
     let create = async |name: &str, finalizers: Value| {
         // Without a node, the Pod garbage collector would fail the Pod.
         let spec = json!({"nodeName": SILENT_NODE, "containers": [{"name": "c", "image": "perl"}]});
-        let pod = piecework_codec::from_value(json!({"metadata": {"name": name, "finalizers": finalizers}, "spec": spec})).unwrap();
+        let pod = piecework_codec::from_value(
+            json!({"metadata": {"name": name, "finalizers": finalizers}, "spec": spec}),
+        )
+        .unwrap();
         cluster.pods().create(&PostParams::default(), &pod).await
     };
     create("held", json!(["example.com/held"])).await.unwrap();
@@ -65,20 +84,35 @@ async fn stuck_pod_releases_quota_once() {
     // Changing a limit triggers a recount.
     let update = json!({"spec": {"hard": {"count/pods": "9"}}});
     patch::<ResourceQuota>(&quotas, "q", "test", &Patch::Merge(update)).await.unwrap();
-    let counts = |quota: &ResourceQuota| ["count/pods", "pods"].map(|name| used(quota, name).unwrap_or_default());
+    let counts = |quota: &ResourceQuota| {
+        ["count/pods", "pods"].map(|name| used(quota, name).unwrap_or_default())
+    };
     wait_for_object(&quotas, "q", |quota| counts(quota) == ["1", "0"]).await;
     let held = cluster.pods().get("held").await.unwrap();
-    assert_eq!(held.status.unwrap().phase.as_deref(), Some("Pending"), "the Pod should not have finished");
+    assert_eq!(
+        held.status.unwrap().phase.as_deref(),
+        Some("Pending"),
+        "the Pod should not have finished"
+    );
     create("next", json!([])).await.unwrap();
-    patch::<Pod>(&cluster.pods(), "held", "test", &Patch::Merge(json!({"metadata": {"finalizers": null}}))).await.unwrap();
+    patch::<Pod>(
+        &cluster.pods(),
+        "held",
+        "test",
+        &Patch::Merge(json!({"metadata": {"finalizers": null}})),
+    )
+    .await
+    .unwrap();
     assert_eq!(counts(&quotas.get("q").await.unwrap()), ["1", "1"]);
 }
 
 /// Returns the number of failed Pod creations.
 fn count_rejections(cluster: &TestCluster) -> usize {
     let text = cluster.metrics.text();
-    let lines =
-        text.lines().filter(|line| line.starts_with("job_controller_job_pods_creation_total{") && line.contains("status=\"failed\""));
+    let lines = text.lines().filter(|line| {
+        line.starts_with("job_controller_job_pods_creation_total{")
+            && line.contains("status=\"failed\"")
+    });
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
 }
 
@@ -93,8 +127,9 @@ async fn freed_quota_wakes_one_job_at_a_time() {
         cluster.create_job(job(&format!("turn-{number}"), Some(0), json!({}))).await;
     }
     let events: Api<Event> = Api::namespaced(cluster.client.clone(), "default");
-    let completed =
-        |events: &BTreeMap<String, Event>| events.values().filter(|event| event.reason.as_deref() == Some("Completed")).count() == JOBS;
+    let completed = |events: &BTreeMap<String, Event>| {
+        events.values().filter(|event| event.reason.as_deref() == Some("Completed")).count() == JOBS
+    };
     wait_for_list(&events, completed).await;
     let rejections = count_rejections(&cluster);
     assert!(rejections <= 3 * JOBS, "{rejections}");

@@ -1,8 +1,9 @@
 //! Decompresses, hashes and size-limits archive streams. The format (gzip, zstd or none) is
 //! detected from magic bytes, not the media type.
 
-use sha2::{Digest, Sha256};
 use std::io::{self, BufRead, BufReader, Read};
+
+use sha2::{Digest, Sha256};
 
 /// Returns a reader for the decompressed content of `source`.
 ///
@@ -52,7 +53,10 @@ impl<R: Read> Read for Metered<R> {
         let count = self.inner.read(buffer)?;
         self.read += count as u64;
         if self.read > self.limit {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("the archive unpacks to more than {} bytes", self.limit)));
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
+                format!("the archive unpacks to more than {} bytes", self.limit),
+            ));
         }
         self.digest.update(&buffer[..count]);
         Ok(count)
@@ -62,8 +66,9 @@ impl<R: Read> Read for Metered<R> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use std::io::Write;
+
+    use super::*;
 
     #[test]
     fn reads_all_three_forms() {
@@ -88,6 +93,9 @@ mod tests {
         let error = Metered::new(zeros, 999).finish().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
         let (digest, read) = Metered::new(&b""[..], 0).finish().unwrap();
-        assert_eq!((digest.as_str(), read), ("sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0));
+        assert_eq!(
+            (digest.as_str(), read),
+            ("sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0)
+        );
     }
 }

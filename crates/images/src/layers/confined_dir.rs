@@ -3,20 +3,22 @@
 //! Directory lookups treat it as `/`, as a container would, so symlinks and `..` stay inside. File
 //! lookups that would escape are rejected.
 
-use crate::{
-    Error,
-    limits::{MAX_LINKS, MAX_PATH_BYTES},
-};
-use rustix::{
-    fd::OwnedFd,
-    fs::{self, AtFlags, Mode, OFlags, ResolveFlags},
-    io::Errno,
-};
 use std::{
     ffi::{OsStr, OsString},
     fs::File,
     os::unix::ffi::OsStrExt,
     path::{Component, Path, PathBuf},
+};
+
+use rustix::{
+    fd::OwnedFd,
+    fs::{self, AtFlags, Mode, OFlags, ResolveFlags},
+    io::Errno,
+};
+
+use crate::{
+    Error,
+    limits::{MAX_LINKS, MAX_PATH_BYTES},
 };
 
 /// An open directory that confines path resolution.
@@ -52,7 +54,13 @@ impl ConfinedDir {
 
     fn open_at(&self, path: &Path, flags: OFlags, resolve: ResolveFlags) -> Result<OwnedFd, Errno> {
         loop {
-            match fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve | ResolveFlags::NO_MAGICLINKS) {
+            match fs::openat2(
+                &self.root,
+                path,
+                flags | OFlags::CLOEXEC,
+                Mode::empty(),
+                resolve | ResolveFlags::NO_MAGICLINKS,
+            ) {
                 // A concurrent rename or mount kept the kernel from verifying a `..`, so retry.
                 Err(Errno::AGAIN) => {}
                 opened => return opened,
@@ -79,9 +87,19 @@ impl ConfinedDir {
     pub fn create_dir_all(&self, path: &Path) -> Result<ResolvedDir, Errno> {
         match self.open_dir(path) {
             Err(Errno::NOENT) => {}
-            found => return found.map(|directory| ResolvedDir { directory, path: PathBuf::new(), created: 0 }),
+            found => {
+                return found.map(|directory| ResolvedDir {
+                    directory,
+                    path: PathBuf::new(),
+                    created: 0,
+                });
+            }
         }
-        let mut resolved = ResolvedDir { directory: self.open_dir(Path::new(""))?, path: PathBuf::new(), created: 0 };
+        let mut resolved = ResolvedDir {
+            directory: self.open_dir(Path::new(""))?,
+            path: PathBuf::new(),
+            created: 0,
+        };
         let (mut rest, mut links) = (component_stack(path), 0);
         while let Some(part) = rest.pop() {
             if part.as_os_str() == ".." {
@@ -105,7 +123,8 @@ impl ConfinedDir {
                     rest.push(part);
                 }
                 Err(Errno::NOTDIR | Errno::LOOP) => {
-                    let target = fs::readlinkat(&resolved.directory, &part, Vec::<u8>::new()).map_err(|_| Errno::NOTDIR)?;
+                    let target = fs::readlinkat(&resolved.directory, &part, Vec::<u8>::new())
+                        .map_err(|_| Errno::NOTDIR)?;
                     links += 1;
                     if links > MAX_LINKS {
                         return Err(Errno::LOOP);
@@ -130,7 +149,11 @@ impl ConfinedDir {
     /// Fails if the path is missing, escapes the root or is not a regular file.
     pub fn open_file(&self, path: &Path) -> Result<File, Errno> {
         // NONBLOCK: a fifo in place of the file must not hang us.
-        let file = File::from(self.open_at(path, OFlags::RDONLY | OFlags::NONBLOCK, ResolveFlags::BENEATH)?);
+        let file = File::from(self.open_at(
+            path,
+            OFlags::RDONLY | OFlags::NONBLOCK,
+            ResolveFlags::BENEATH,
+        )?);
         match file.metadata() {
             Ok(metadata) if metadata.is_file() => Ok(file),
             Ok(metadata) if metadata.is_dir() => Err(Errno::ISDIR),
@@ -141,8 +164,13 @@ impl ConfinedDir {
 
 /// Returns the components in reverse order, for use as a stack.
 fn component_stack(path: &Path) -> Vec<OsString> {
-    let is_relevant = |part: &Component<'_>| matches!(part, Component::Normal(_) | Component::ParentDir);
-    path.components().rev().filter(is_relevant).map(|part| part.as_os_str().to_os_string()).collect()
+    let is_relevant =
+        |part: &Component<'_>| matches!(part, Component::Normal(_) | Component::ParentDir);
+    path.components()
+        .rev()
+        .filter(is_relevant)
+        .map(|part| part.as_os_str().to_os_string())
+        .collect()
 }
 
 /// Normalizes an archive path relative to the root and splits it. As in containerd, `..` at the
@@ -152,9 +180,12 @@ fn component_stack(path: &Path) -> Vec<OsString> {
 ///
 /// Fails if the path is too long or contains a NUL byte.
 pub fn split(path: &Path) -> Result<Split, Error> {
-    let invalid = |reason: &str| Error::Invalid(format!("invalid archive entry {path:?}: {reason}"));
+    let invalid =
+        |reason: &str| Error::Invalid(format!("invalid archive entry {path:?}: {reason}"));
     if path.as_os_str().len() > MAX_PATH_BYTES {
-        return Err(Error::Invalid(format!("an archive entry has a path of more than {MAX_PATH_BYTES} bytes")));
+        return Err(Error::Invalid(format!(
+            "an archive entry has a path of more than {MAX_PATH_BYTES} bytes"
+        )));
     }
     if path.as_os_str().as_bytes().contains(&0) {
         return Err(invalid("the path contains a NUL byte"));
@@ -177,8 +208,12 @@ pub fn split(path: &Path) -> Result<Split, Error> {
 /// Converts a failed operation on an archive path to a user-facing error.
 pub fn path_error(path: &Path, operation: &str, error: Errno) -> Error {
     match error {
-        Errno::XDEV => Error::Invalid(format!("archive entry {path:?} follows a link that leaves the root")),
-        Errno::LOOP => Error::Invalid(format!("archive entry {path:?} has a symlink loop in its path")),
+        Errno::XDEV => {
+            Error::Invalid(format!("archive entry {path:?} follows a link that leaves the root"))
+        }
+        Errno::LOOP => {
+            Error::Invalid(format!("archive entry {path:?} has a symlink loop in its path"))
+        }
         Errno::NOTDIR => {
             Error::Invalid(format!("a parent of archive entry {path:?} is not a directory"))
         }

@@ -4,15 +4,19 @@
 //! directory's attributes, so owner, mode and xattrs must be copied up. Otherwise `/tmp`, for
 //! example, would stop being world-writable. Symlinks are not followed.
 
-use super::confined_dir::{ConfinedDir, ResolvedDir};
-use super::unpack::{ignore_unmapped_id, is_user_xattr};
-use crate::Error;
+use std::path::{Path, PathBuf};
+
 use rustix::{
     fd::OwnedFd,
     fs::{self, Gid, Mode, OFlags, ResolveFlags, Uid, XattrFlags},
     io::Errno,
 };
-use std::path::{Path, PathBuf};
+
+use super::{
+    confined_dir::{ConfinedDir, ResolvedDir},
+    unpack::{ignore_unmapped_id, is_user_xattr},
+};
+use crate::Error;
 
 /// The root directories of the lower layers, topmost first.
 #[derive(Debug)]
@@ -38,7 +42,11 @@ impl LowerLayers {
     /// # Errors
     ///
     /// Fails if a directory cannot be opened or its attributes cannot be copied.
-    pub fn inherit_attributes(&self, layer: &ConfinedDir, resolved: &ResolvedDir) -> Result<(), Errno> {
+    pub fn inherit_attributes(
+        &self,
+        layer: &ConfinedDir,
+        resolved: &ResolvedDir,
+    ) -> Result<(), Errno> {
         let mut new: Vec<&Path> = resolved.path.ancestors().take(resolved.created).collect();
         new.reverse();
         for path in new {
@@ -53,7 +61,13 @@ impl LowerLayers {
     fn directory(&self, path: &Path) -> Result<Option<OwnedFd>, Errno> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         for layer in &self.0 {
-            match fs::openat2(layer, path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty(), resolve) {
+            match fs::openat2(
+                layer,
+                path,
+                OFlags::DIRECTORY | OFlags::CLOEXEC,
+                Mode::empty(),
+                resolve,
+            ) {
                 Ok(directory) => return Ok(Some(directory)),
                 Err(Errno::NOENT) => {}
                 // A file, symlink or whiteout.
@@ -69,7 +83,11 @@ fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
     let (old, new) = (fs::fstat(from)?, fs::fstat(to)?);
     // Skip a redundant chown. For unprivileged users the owners always match.
     if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid) {
-        ignore_unmapped_id(fs::fchown(to, Some(Uid::from_raw(old.st_uid)), Some(Gid::from_raw(old.st_gid))))?;
+        ignore_unmapped_id(fs::fchown(
+            to,
+            Some(Uid::from_raw(old.st_uid)),
+            Some(Gid::from_raw(old.st_gid)),
+        ))?;
     }
     fs::fchmod(to, Mode::from_raw_mode(old.st_mode & 0o7777))?;
     let mut names = vec![0u8; fs::flistxattr_query(from)?];

@@ -15,7 +15,10 @@ impl PaxRecords {
         while let Some((length, key, value)) = parse_record(body) {
             records.push((key.to_vec(), value.to_vec()));
             let (record, rest) = body.split_at_mut(length);
-            record[..length - 1].iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b'?');
+            record[..length - 1]
+                .iter_mut()
+                .filter(|byte| **byte == b'\n')
+                .for_each(|byte| *byte = b'?');
             body = rest;
         }
         Self(records)
@@ -23,12 +26,18 @@ impl PaxRecords {
 
     /// Returns the last value of `key`, unless it is empty.
     pub fn get(&self, key: &str) -> Option<&[u8]> {
-        self.0.iter().rfind(|(found, _)| found == key.as_bytes()).map(|(_, value)| value.as_slice()).filter(|value| !value.is_empty())
+        self.0
+            .iter()
+            .rfind(|(found, _)| found == key.as_bytes())
+            .map(|(_, value)| value.as_slice())
+            .filter(|value| !value.is_empty())
     }
 
     /// Iterates over the records whose key starts with `prefix`, with the prefix removed.
     pub fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.0.iter().filter_map(move |(key, value)| Some((key.strip_prefix(prefix.as_bytes())?, value.as_slice())))
+        self.0.iter().filter_map(move |(key, value)| {
+            Some((key.strip_prefix(prefix.as_bytes())?, value.as_slice()))
+        })
     }
 }
 

@@ -3,15 +3,15 @@
 //! A map of data extents precedes the data. The real name and size are in PAX records, and the
 //! header has only a placeholder name.
 
-use super::pax::{PaxRecords, parse_number};
-use crate::Error;
-use crate::limits::MAX_SPARSE_PARTS;
 use std::{
     ffi::OsStr,
     io::{self, Read},
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
+
+use super::pax::{PaxRecords, parse_number};
+use crate::{Error, limits::MAX_SPARSE_PARTS};
 
 // The map is padded to whole tar blocks.
 const BLOCK: usize = 512;
@@ -36,20 +36,31 @@ impl Sparse {
         if pax.with_prefix("GNU.sparse.").next().is_none() {
             return Ok(None);
         }
-        let unsupported = || Error::Invalid(format!("the archive's entry {path:?} is a sparse file in a format that is not supported"));
+        let unsupported = || {
+            Error::Invalid(format!(
+                "the archive's entry {path:?} is a sparse file in a format that is not supported"
+            ))
+        };
         let map = match (pax.get("GNU.sparse.major"), pax.get("GNU.sparse.minor")) {
             (Some(b"1"), Some(b"0")) => None,
             (None | Some(b"0"), _) => {
-                let records = pax
-                    .with_prefix("GNU.sparse.")
-                    .filter(|(key, value)| matches!(*key, b"map" | b"offset" | b"numbytes") && !value.is_empty());
-                let numbers = records.flat_map(|(_, value)| value.split(|byte| *byte == b',')).map(parse_number);
+                let records = pax.with_prefix("GNU.sparse.").filter(|(key, value)| {
+                    matches!(*key, b"map" | b"offset" | b"numbytes") && !value.is_empty()
+                });
+                let numbers = records
+                    .flat_map(|(_, value)| value.split(|byte| *byte == b','))
+                    .map(parse_number);
                 Some(numbers.collect::<Option<Vec<u64>>>().ok_or_else(unsupported)?)
             }
             _ => return Err(unsupported()),
         };
-        let size = pax.get("GNU.sparse.realsize").or(pax.get("GNU.sparse.size")).and_then(parse_number).ok_or_else(unsupported)?;
-        let name = pax.get("GNU.sparse.name").map_or(path, |name| Path::new(OsStr::from_bytes(name)));
+        let size = pax
+            .get("GNU.sparse.realsize")
+            .or(pax.get("GNU.sparse.size"))
+            .and_then(parse_number)
+            .ok_or_else(unsupported)?;
+        let name =
+            pax.get("GNU.sparse.name").map_or(path, |name| Path::new(OsStr::from_bytes(name)));
         Ok(Some(Self { name: name.to_owned(), size, map }))
     }
 
@@ -61,7 +72,10 @@ impl Sparse {
     pub fn read_extents<R: Read>(&self, source: &mut R) -> io::Result<Vec<(u64, u64)>> {
         let invalid = || io::Error::new(io::ErrorKind::InvalidData, "invalid sparse file map");
         let (mut block, mut position) = ([0u8; BLOCK], BLOCK);
-        let mut from_header = self.map.as_ref().map(|map| std::iter::once(map.len().div_ceil(2) as u64).chain(map.iter().copied()));
+        let mut from_header = self
+            .map
+            .as_ref()
+            .map(|map| std::iter::once(map.len().div_ceil(2) as u64).chain(map.iter().copied()));
         let mut number = || -> io::Result<u64> {
             if let Some(numbers) = &mut from_header {
                 return numbers.next().ok_or_else(invalid);
@@ -77,7 +91,10 @@ impl Sparse {
                 match byte {
                     b'0'..=b'9' => {
                         let digit = u64::from(byte - b'0');
-                        number = number.checked_mul(10).and_then(|number| number.checked_add(digit)).ok_or_else(invalid)?;
+                        number = number
+                            .checked_mul(10)
+                            .and_then(|number| number.checked_add(digit))
+                            .ok_or_else(invalid)?;
                     }
                     b'\n' => return Ok(number),
                     _ => return Err(invalid()),

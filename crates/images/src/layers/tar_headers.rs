@@ -59,7 +59,10 @@ impl<R: Read> TarHeaders<'_, R> {
     fn extract_pax(&mut self, header: &tar::Header) -> io::Result<()> {
         if header.entry_type().is_pax_local_extensions() && has_valid_checksum(header) {
             let mut body = Vec::new();
-            self.inner.by_ref().take(header.entry_size()?.min(MAX_ENTRY_HEADER_BYTES)).read_to_end(&mut body)?;
+            self.inner
+                .by_ref()
+                .take(header.entry_size()?.min(MAX_ENTRY_HEADER_BYTES))
+                .read_to_end(&mut body)?;
             self.pax.set(PaxRecords::extract(&mut body));
             self.pending = body.into();
         }
@@ -96,8 +99,15 @@ impl<R: Read> Read for TarHeaders<'_, R> {
             Part::Content => (&mut self.pending).chain(&mut self.inner).read(buffer)?,
             Part::Headers { after, remaining } => {
                 let count = self.read_headers(buffer, after)?;
-                let message = || format!("an entry of the archive has more than {MAX_ENTRY_HEADER_BYTES} bytes of names and attributes");
-                let remaining = remaining.checked_sub(count as u64).ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, message()))?;
+                let message = || {
+                    format!(
+                        "an entry of the archive has more than {MAX_ENTRY_HEADER_BYTES} bytes of \
+                         names and attributes"
+                    )
+                };
+                let remaining = remaining
+                    .checked_sub(count as u64)
+                    .ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, message()))?;
                 self.part.set(Part::Headers { after, remaining });
                 count
             }
@@ -111,13 +121,18 @@ impl<R: Read> Read for TarHeaders<'_, R> {
 fn normalize_header(block: &mut [u8]) {
     let mut header = tar::Header::from_byte_slice(block).clone();
     let old = header.as_old_mut();
-    // Links, devices, directories and pipes have no content. Bazel gave hard links their file's size until 2025.
-    if (b'1'..=b'6').contains(&old.linkflag[0]) && old.size.iter().any(|byte| !matches!(byte, 0 | b' ' | b'0')) {
+    // Links, devices, directories and pipes have no content. Bazel gave hard links their file's
+    // size until 2025.
+    if (b'1'..=b'6').contains(&old.linkflag[0])
+        && old.size.iter().any(|byte| !matches!(byte, 0 | b' ' | b'0'))
+    {
         old.size.fill(0);
     }
     // .NET (`dotnet publish /t:PublishContainer`) writes nothing for a zero.
     let numbers: [&mut [u8]; 4] = [&mut old.mode, &mut old.uid, &mut old.gid, &mut old.size];
-    for number in numbers.into_iter().filter(|number| number.iter().all(|byte| matches!(byte, 0 | b' '))) {
+    for number in
+        numbers.into_iter().filter(|number| number.iter().all(|byte| matches!(byte, 0 | b' ')))
+    {
         number.fill(0);
         number[0] = b'0';
     }

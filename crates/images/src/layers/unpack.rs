@@ -3,19 +3,6 @@
 //! Paths, links and sizes are untrusted, and all writes stay inside the target directory. Whiteouts
 //! are converted to overlayfs form, and device nodes are skipped.
 
-use super::compression::Metered;
-use super::confined_dir::{ConfinedDir, path_error, split};
-use super::lower::LowerLayers;
-use super::pax::PaxRecords;
-use super::sparse::Sparse;
-use super::tar_headers::{Part, TarHeaders};
-use crate::Error;
-use crate::limits::{COPY_BUFFER_BYTES, MAX_XATTR_BYTES, UnpackLimits};
-use rustix::{
-    fd::{AsFd, OwnedFd},
-    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags},
-    io::Errno,
-};
 use std::{
     cell::Cell,
     collections::BTreeMap,
@@ -27,6 +14,25 @@ use std::{
         unix::ffi::{OsStrExt, OsStringExt},
     },
     path::{Path, PathBuf},
+};
+
+use rustix::{
+    fd::{AsFd, OwnedFd},
+    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags},
+    io::Errno,
+};
+
+use super::{
+    compression::Metered,
+    confined_dir::{ConfinedDir, path_error, split},
+    lower::LowerLayers,
+    pax::PaxRecords,
+    sparse::Sparse,
+    tar_headers::{Part, TarHeaders},
+};
+use crate::{
+    Error,
+    limits::{COPY_BUFFER_BYTES, MAX_XATTR_BYTES, UnpackLimits},
 };
 
 /// Marks a name of a lower layer as deleted (image layer specification, "Whiteouts").
@@ -81,7 +87,13 @@ struct Unpacker {
 ///
 /// Returns [`Error::Invalid`] if the archive is corrupt, unsafe or exceeds `limits`, and
 /// [`Error::Io`] if writing fails.
-pub fn unpack(source: impl Read, target: &Path, purpose: Purpose, lower: &[PathBuf], limits: UnpackLimits) -> Result<Unpacked, Error> {
+pub fn unpack(
+    source: impl Read,
+    target: &Path,
+    purpose: Purpose,
+    lower: &[PathBuf],
+    limits: UnpackLimits,
+) -> Result<Unpacked, Error> {
     let mut unpacker = Unpacker {
         jail: ConfinedDir::open(target)?,
         lower: LowerLayers::open(lower)?,
@@ -97,7 +109,8 @@ pub fn unpack(source: impl Read, target: &Path, purpose: Purpose, lower: &[PathB
         pax: PaxRecords::default(),
     };
     let (part, pax) = (Cell::new(Part::headers(0)), Cell::default());
-    let mut archive = tar::Archive::new(TarHeaders::new(Metered::new(source, limits.bytes), &part, &pax));
+    let mut archive =
+        tar::Archive::new(TarHeaders::new(Metered::new(source, limits.bytes), &part, &pax));
     for entry in archive.entries().map_err(archive_error)? {
         part.set(Part::Content);
         unpacker.count_entries(1)?;
@@ -107,13 +120,18 @@ pub fn unpack(source: impl Read, target: &Path, purpose: Purpose, lower: &[PathB
         unpacker.unpack_entry(&mut entry)?;
         // Drain unread content so it is not charged to the next header. Limit this, since holes can
         // be arbitrarily large.
-        let unread = io::copy(&mut entry.take(limits.bytes.saturating_add(1)), &mut io::sink()).map_err(archive_error)?;
+        let unread = io::copy(&mut entry.take(limits.bytes.saturating_add(1)), &mut io::sink())
+            .map_err(archive_error)?;
         unpacker.count_bytes(unread)?;
         part.set(Part::headers(end));
     }
     unpacker.finish()?;
     let (digest, _) = archive.into_inner().inner.finish().map_err(archive_error)?;
-    Ok(Unpacked { digest, skipped_devices: unpacker.skipped_devices, depends_on_lower: unpacker.depends_on_lower })
+    Ok(Unpacked {
+        digest,
+        skipped_devices: unpacker.skipped_devices,
+        depends_on_lower: unpacker.depends_on_lower,
+    })
 }
 
 /// Converts an archive read error to [`Error::Invalid`].
@@ -128,7 +146,10 @@ impl Unpacker {
     fn count_entries(&mut self, count: u64) -> Result<(), Error> {
         self.entries += count;
         if self.entries > self.limits.entries {
-            return Err(Error::Invalid(format!("the archive has more than {} entries", self.limits.entries)));
+            return Err(Error::Invalid(format!(
+                "the archive has more than {} entries",
+                self.limits.entries
+            )));
         }
         Ok(())
     }
@@ -138,17 +159,25 @@ impl Unpacker {
     fn count_bytes(&mut self, count: u64) -> Result<(), Error> {
         self.bytes = self.bytes.saturating_add(count);
         if self.bytes > self.limits.bytes {
-            return Err(Error::Invalid(format!("the archive unpacks to more than {} bytes", self.limits.bytes)));
+            return Err(Error::Invalid(format!(
+                "the archive unpacks to more than {} bytes",
+                self.limits.bytes
+            )));
         }
         Ok(())
     }
 
     fn unpack_entry<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>) -> Result<(), Error> {
-        let mut path =
-            PathBuf::from(OsString::from_vec(self.pax.get("path").map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec)));
+        let mut path = PathBuf::from(OsString::from_vec(
+            self.pax.get("path").map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec),
+        ));
         let kind = match entry.header().entry_type() {
             // Pre-POSIX archives mark directories only by a trailing slash.
-            tar::EntryType::Regular if entry.size() == 0 && path.as_os_str().as_bytes().ends_with(b"/") => tar::EntryType::Directory,
+            tar::EntryType::Regular
+                if entry.size() == 0 && path.as_os_str().as_bytes().ends_with(b"/") =>
+            {
+                tar::EntryType::Directory
+            }
             kind => kind,
         };
         if matches!(kind, tar::EntryType::XGlobalHeader) {
@@ -162,7 +191,8 @@ impl Unpacker {
         let Some((parent_path, name)) = split(&path)? else {
             // The root itself: only its mode, owner and time matter.
             let times = entry.header().mtime().unwrap_or(0);
-            let root = self.jail.open_dir(Path::new("")).map_err(|e| path_error(&path, "open", e))?;
+            let root =
+                self.jail.open_dir(Path::new("")).map_err(|e| path_error(&path, "open", e))?;
             self.set_attributes(entry, &root, &path)?;
             self.directory_times.insert(PathBuf::new(), times);
             return Ok(());
@@ -181,14 +211,18 @@ impl Unpacker {
             tar::EntryType::Link => self.create_hard_link(entry, &parent, &name, &path),
             tar::EntryType::Fifo if self.purpose == Purpose::Layer => {
                 self.remove_existing(&parent, &name, &path)?;
-                fs::mknodat(&parent, &*name, FileType::Fifo, Mode::RUSR, 0).map_err(|e| path_error(&path, "create the fifo", e))?;
+                fs::mknodat(&parent, &*name, FileType::Fifo, Mode::RUSR, 0)
+                    .map_err(|e| path_error(&path, "create the fifo", e))?;
                 let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let fifo = fs::openat(&parent, &*name, flags, Mode::empty()).map_err(|e| path_error(&path, "open", e))?;
+                let fifo = fs::openat(&parent, &*name, flags, Mode::empty())
+                    .map_err(|e| path_error(&path, "open", e))?;
                 self.set_attributes(entry, &fifo, &path)?;
                 self.set_mtime(entry, &parent, &name)
             }
             // A layer packed from an overlayfs upper directory has whiteouts in this form.
-            tar::EntryType::Char if self.purpose == Purpose::Layer && is_device_zero(entry.header()) => {
+            tar::EntryType::Char
+                if self.purpose == Purpose::Layer && is_device_zero(entry.header()) =>
+            {
                 self.remove_existing(&parent, &name, &path)?;
                 fs::mknodat(&parent, &*name, FileType::CharacterDevice, Mode::empty(), 0)
                     .map_err(|e| path_error(&path, "create the whiteout", e))
@@ -198,36 +232,54 @@ impl Unpacker {
                 self.skipped_devices += 1;
                 Ok(())
             }
-            other => Err(Error::Invalid(format!("archive entry {path:?} has unsupported type {other:?}"))),
+            other => Err(Error::Invalid(format!(
+                "archive entry {path:?} has unsupported type {other:?}"
+            ))),
         }
     }
 
     /// Opens an entry's parent directory, creating it if the archive omitted it.
     fn open_parent(&mut self, parent: &Path, path: &Path) -> Result<OwnedFd, Error> {
-        let resolved = self.jail.create_dir_all(parent).map_err(|e| path_error(path, "create the parent of", e))?;
+        let resolved = self
+            .jail
+            .create_dir_all(parent)
+            .map_err(|e| path_error(path, "create the parent of", e))?;
         if resolved.created > 0 {
             self.depends_on_lower = true;
             self.count_entries(resolved.created as u64)?;
-            self.lower.inherit_attributes(&self.jail, &resolved).map_err(|e| path_error(path, "copy attributes to the parent of", e))?;
+            self.lower
+                .inherit_attributes(&self.jail, &resolved)
+                .map_err(|e| path_error(path, "copy attributes to the parent of", e))?;
         }
         Ok(resolved.directory)
     }
 
-    fn create_directory<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>, parent: &OwnedFd, name: &OsStr, clean: &Path) -> Result<(), Error> {
+    fn create_directory<R: Read>(
+        &mut self,
+        entry: &mut tar::Entry<'_, R>,
+        parent: &OwnedFd,
+        name: &OsStr,
+        clean: &Path,
+    ) -> Result<(), Error> {
         let mut hides_lower = false;
         match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) if FileType::from_raw_mode(stat.st_mode).is_dir() => {}
             Ok(stat) => {
-                // The name was whited out before: the new directory must not show the lower one's content.
+                // The name was whited out before: the new directory must not show the lower one's
+                // content.
                 hides_lower = is_whiteout(&stat);
-                fs::unlinkat(parent, name, AtFlags::empty()).map_err(|e| path_error(clean, "replace", e))?;
-                fs::mkdirat(parent, name, Mode::from_raw_mode(0o755)).map_err(|e| path_error(clean, "create", e))?;
+                fs::unlinkat(parent, name, AtFlags::empty())
+                    .map_err(|e| path_error(clean, "replace", e))?;
+                fs::mkdirat(parent, name, Mode::from_raw_mode(0o755))
+                    .map_err(|e| path_error(clean, "create", e))?;
             }
-            Err(Errno::NOENT) => fs::mkdirat(parent, name, Mode::from_raw_mode(0o755)).map_err(|e| path_error(clean, "create", e))?,
+            Err(Errno::NOENT) => fs::mkdirat(parent, name, Mode::from_raw_mode(0o755))
+                .map_err(|e| path_error(clean, "create", e))?,
             Err(e) => return Err(path_error(clean, "stat", e)),
         }
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let fd = fs::openat(parent, name, flags, Mode::empty()).map_err(|e| path_error(clean, "open", e))?;
+        let fd = fs::openat(parent, name, flags, Mode::empty())
+            .map_err(|e| path_error(clean, "open", e))?;
         if hides_lower {
             self.mark_opaque(&fd, clean)?;
         }
@@ -235,7 +287,12 @@ impl Unpacker {
         self.set_attributes(entry, &fd, clean)
     }
 
-    fn create_whiteout(&mut self, parent: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), Error> {
+    fn create_whiteout(
+        &mut self,
+        parent: &OwnedFd,
+        name: &OsStr,
+        path: &Path,
+    ) -> Result<(), Error> {
         if name.as_bytes() == OPAQUE {
             return self.mark_opaque(parent, path);
         }
@@ -251,12 +308,15 @@ impl Unpacker {
             // This layer also contains the name, so hide only lower content.
             Ok(stat) if FileType::from_raw_mode(stat.st_mode).is_dir() => {
                 let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let fd = fs::openat(parent, hidden, flags, Mode::empty()).map_err(|e| path_error(path, "open", e))?;
+                let fd = fs::openat(parent, hidden, flags, Mode::empty())
+                    .map_err(|e| path_error(path, "open", e))?;
                 self.mark_opaque(&fd, path)
             }
             Ok(_) => Ok(()),
-            Err(Errno::NOENT) => fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0)
-                .map_err(|e| path_error(path, "create the whiteout", e)),
+            Err(Errno::NOENT) => {
+                fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0)
+                    .map_err(|e| path_error(path, "create the whiteout", e))
+            }
             Err(e) => Err(path_error(path, "stat", e)),
         }
     }
@@ -280,8 +340,10 @@ impl Unpacker {
         path: &Path,
     ) -> Result<(), Error> {
         self.remove_existing(parent, name, path)?;
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let fd = fs::openat(parent, name, flags, Mode::from_raw_mode(0o600)).map_err(|e| path_error(path, "create", e))?;
+        let flags =
+            OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let fd = fs::openat(parent, name, flags, Mode::from_raw_mode(0o600))
+            .map_err(|e| path_error(path, "create", e))?;
         let mut file = File::from(fd);
         match sparse {
             Some(sparse) => self.copy_extents(entry, sparse, &mut file, path)?,
@@ -294,21 +356,44 @@ impl Unpacker {
         self.set_mtime(entry, parent, name)
     }
 
-    fn create_symlink<R: Read>(&self, entry: &tar::Entry<'_, R>, parent: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), Error> {
+    fn create_symlink<R: Read>(
+        &self,
+        entry: &tar::Entry<'_, R>,
+        parent: &OwnedFd,
+        name: &OsStr,
+        path: &Path,
+    ) -> Result<(), Error> {
         let target = link_name(entry, &self.pax, path)?;
         self.remove_existing(parent, name, path)?;
-        fs::symlinkat(&*target, parent, name).map_err(|e| path_error(path, "create the link", e))?;
+        fs::symlinkat(&*target, parent, name)
+            .map_err(|e| path_error(path, "create the link", e))?;
         if let (true, Purpose::Layer) = (self.is_root, self.purpose) {
             let (uid, gid) = owner(entry)?;
-            ignore_unmapped_id(fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW))
-                .map_err(|e| path_error(path, "set the owner of", e))?;
+            ignore_unmapped_id(fs::chownat(
+                parent,
+                name,
+                Some(uid),
+                Some(gid),
+                AtFlags::SYMLINK_NOFOLLOW,
+            ))
+            .map_err(|e| path_error(path, "set the owner of", e))?;
         }
         self.set_mtime(entry, parent, name)
     }
 
-    fn create_hard_link<R: Read>(&self, entry: &tar::Entry<'_, R>, parent: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), Error> {
+    fn create_hard_link<R: Read>(
+        &self,
+        entry: &tar::Entry<'_, R>,
+        parent: &OwnedFd,
+        name: &OsStr,
+        path: &Path,
+    ) -> Result<(), Error> {
         let target = PathBuf::from(link_name(entry, &self.pax, path)?);
-        let invalid = |reason: &str| Error::Invalid(format!("invalid hard link {path:?} in the archive: it points at {target:?}, {reason}"));
+        let invalid = |reason: &str| {
+            Error::Invalid(format!(
+                "invalid hard link {path:?} in the archive: it points at {target:?}, {reason}"
+            ))
+        };
         let Some((directory, last)) = split(&target)? else {
             return Err(invalid("the root"));
         };
@@ -316,21 +401,30 @@ impl Unpacker {
             Errno::NOENT => invalid("which is not in the same layer"),
             e => path_error(&target, "open the directory of", e),
         })?;
-        match (fs::statat(&from, &*last, AtFlags::SYMLINK_NOFOLLOW), fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)) {
+        match (
+            fs::statat(&from, &*last, AtFlags::SYMLINK_NOFOLLOW),
+            fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW),
+        ) {
             (Err(Errno::NOENT), _) => return Err(invalid("which is not in the same layer")),
             // The link already exists.
             (Ok(a), Ok(b)) if a.st_ino == b.st_ino && a.st_dev == b.st_dev => return Ok(()),
-            (Ok(a), _) if FileType::from_raw_mode(a.st_mode).is_dir() => return Err(invalid("a directory")),
+            (Ok(a), _) if FileType::from_raw_mode(a.st_mode).is_dir() => {
+                return Err(invalid("a directory"));
+            }
             _ => {}
         }
         self.remove_existing(parent, name, path)?;
-        fs::linkat(&from, &*last, parent, name, AtFlags::empty()).map_err(|e| path_error(path, "create the hard link", e))?;
+        fs::linkat(&from, &*last, parent, name, AtFlags::empty())
+            .map_err(|e| path_error(path, "create the hard link", e))?;
         // As in containerd, the link's header overrides the mode and owner of the file.
-        let stat = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|e| path_error(path, "stat", e))?;
+        let stat = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(|e| path_error(path, "stat", e))?;
         let (mode, (uid, gid)) = (entry.header().mode().map_err(archive_error)?, owner(entry)?);
-        let differs = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid) != (mode & 0o7777, uid.as_raw(), gid.as_raw());
+        let differs = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid)
+            != (mode & 0o7777, uid.as_raw(), gid.as_raw());
         if differs && FileType::from_raw_mode(stat.st_mode).is_file() {
-            let file = fs::openat(parent, name, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).map_err(|e| path_error(path, "open", e))?;
+            let file = fs::openat(parent, name, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+                .map_err(|e| path_error(path, "open", e))?;
             self.set_attributes(entry, &file, path)?;
         }
         Ok(())
@@ -342,15 +436,22 @@ impl Unpacker {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(Errno::ISDIR) => {
                 // Go through the descriptor to avoid resolving the untrusted path again.
-                let directory = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
-                piecework_fs::remove_tree(&directory).map_err(|e| Error::io(format!("replace {}", path.display()), e))
+                let directory =
+                    PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
+                piecework_fs::remove_tree(&directory)
+                    .map_err(|e| Error::io(format!("replace {}", path.display()), e))
             }
             Err(e) => Err(path_error(path, "replace", e)),
         }
     }
 
     /// Copies `source` to `file` and returns its length. All-zero chunks become holes.
-    fn copy<R: Read>(&mut self, source: &mut R, file: &mut File, path: &Path) -> Result<u64, Error> {
+    fn copy<R: Read>(
+        &mut self,
+        source: &mut R,
+        file: &mut File,
+        path: &Path,
+    ) -> Result<u64, Error> {
         let write_error = |e: io::Error| Error::io(format!("write {}", path.display()), e);
         let (mut total, mut hole) = (0, false);
         loop {
@@ -375,7 +476,13 @@ impl Unpacker {
     }
 
     /// Writes each extent of a sparse file at its offset.
-    fn copy_extents<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>, sparse: &Sparse, file: &mut File, path: &Path) -> Result<(), Error> {
+    fn copy_extents<R: Read>(
+        &mut self,
+        entry: &mut tar::Entry<'_, R>,
+        sparse: &Sparse,
+        file: &mut File,
+        path: &Path,
+    ) -> Result<(), Error> {
         let write_error = |e: io::Error| Error::io(format!("write {}", path.display()), e);
         self.count_bytes(sparse.size)?;
         for (offset, length) in sparse.read_extents(entry).map_err(archive_error)? {
@@ -389,16 +496,24 @@ impl Unpacker {
 
     /// Sets the owner first, since chown clears setuid bits and capabilities, then the mode and
     /// xattrs.
-    fn set_attributes<R: Read>(&self, entry: &tar::Entry<'_, R>, fd: &impl AsFd, path: &Path) -> Result<(), Error> {
+    fn set_attributes<R: Read>(
+        &self,
+        entry: &tar::Entry<'_, R>,
+        fd: &impl AsFd,
+        path: &Path,
+    ) -> Result<(), Error> {
         let mode = entry.header().mode().map_err(archive_error)? & 0o7777;
         if self.purpose == Purpose::Plain {
-            return fs::fchmod(fd, Mode::from_raw_mode(mode & 0o700 | 0o600)).map_err(|e| path_error(path, "set the mode of", e));
+            return fs::fchmod(fd, Mode::from_raw_mode(mode & 0o700 | 0o600))
+                .map_err(|e| path_error(path, "set the mode of", e));
         }
         if self.is_root {
             let (uid, gid) = owner(entry)?;
-            ignore_unmapped_id(fs::fchown(fd, Some(uid), Some(gid))).map_err(|e| path_error(path, "set the owner of", e))?;
+            ignore_unmapped_id(fs::fchown(fd, Some(uid), Some(gid)))
+                .map_err(|e| path_error(path, "set the owner of", e))?;
         }
-        fs::fchmod(fd, Mode::from_raw_mode(mode)).map_err(|e| path_error(path, "set the mode of", e))?;
+        fs::fchmod(fd, Mode::from_raw_mode(mode))
+            .map_err(|e| path_error(path, "set the mode of", e))?;
         for (attribute, value) in self.pax.with_prefix("SCHILY.xattr.") {
             let is_acl = attribute.starts_with(b"system.posix_acl_");
             // Skip attributes that affect the host, such as `trusted.overlay.redirect` and
@@ -414,19 +529,33 @@ impl Unpacker {
             }
             match fs::fsetxattr(fd, OsStr::from_bytes(attribute), value, XattrFlags::empty()) {
                 Ok(()) => {}
-                // A file system without attributes, or no privilege for file capabilities: the file works without them.
-                Err(Errno::NOTSUP | Errno::PERM) => tracing::debug!(path = %path.display(), "an extended attribute could not be set"),
+                // A file system without attributes, or no privilege for file capabilities: the file
+                // works without them.
+                Err(Errno::NOTSUP | Errno::PERM) => {
+                    tracing::debug!(
+                        path = %path.display(),
+                        "an extended attribute could not be set"
+                    )
+                }
                 // The ACL names a user that this user namespace does not map.
-                Err(Errno::INVAL) if is_acl => tracing::debug!(path = %path.display(), "an ACL could not be set"),
+                Err(Errno::INVAL) if is_acl => {
+                    tracing::debug!(path = %path.display(), "an ACL could not be set")
+                }
                 Err(e) => return Err(path_error(path, "set an attribute of", e)),
             }
         }
         Ok(())
     }
 
-    fn set_mtime<R: Read>(&self, entry: &tar::Entry<'_, R>, parent: &OwnedFd, name: &OsStr) -> Result<(), Error> {
+    fn set_mtime<R: Read>(
+        &self,
+        entry: &tar::Entry<'_, R>,
+        parent: &OwnedFd,
+        name: &OsStr,
+    ) -> Result<(), Error> {
         let times = timestamps(entry.header().mtime().unwrap_or(0));
-        fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(|e| path_error(Path::new(name), "set the time of", e))
+        fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(|e| path_error(Path::new(name), "set the time of", e))
     }
 
     fn finish(&mut self) -> Result<(), Error> {
@@ -436,7 +565,8 @@ impl Unpacker {
                 // Replaced by a later entry.
                 Err(_) => continue,
             };
-            fs::futimens(&fd, &timestamps(time)).map_err(|e| path_error(&path, "set the time of", e))?;
+            fs::futimens(&fd, &timestamps(time))
+                .map_err(|e| path_error(&path, "set the time of", e))?;
         }
         Ok(())
     }
@@ -464,7 +594,11 @@ fn owner<R: Read>(entry: &tar::Entry<'_, R>) -> Result<(Uid, Gid), Error> {
     Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
 }
 
-fn link_name<R: Read>(entry: &tar::Entry<'_, R>, pax: &PaxRecords, path: &Path) -> Result<OsString, Error> {
+fn link_name<R: Read>(
+    entry: &tar::Entry<'_, R>,
+    pax: &PaxRecords,
+    path: &Path,
+) -> Result<OsString, Error> {
     let name = pax
         .get("linkpath")
         .map(std::borrow::Cow::Borrowed)

@@ -5,14 +5,15 @@
 //! `unusual_manifests_are_imported`). Its `ImageConfiguration` requires `architecture` and `os`
 //! (`keys_of_a_configuration_may_have_any_case`).
 
-use super::go_json;
-use super::reference::checked_digest;
-use crate::{Error, ImageConfig, limits};
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use oci_spec::image::Config;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+
+use super::{go_json, reference::checked_digest};
+use crate::{Error, ImageConfig, limits};
 
 /// The media type of an OCI image index.
 pub const MEDIA_INDEX: &str = "application/vnd.oci.image.index.v1+json";
@@ -31,9 +32,15 @@ pub const MEDIA_DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.man
 pub const ANNOTATION_NAME: &str = "io.containerd.image.name";
 
 /// Annotations that mark attestations and signatures in the output of BuildKit and `docker save`.
-const ATTESTATION_ANNOTATIONS: [&str; 2] = ["io.containerd.manifest.subject", "vnd.docker.reference.type"];
+const ATTESTATION_ANNOTATIONS: [&str; 2] =
+    ["io.containerd.manifest.subject", "vnd.docker.reference.type"];
 /// Media types of an image configuration. Docker 1.10 wrote `application/octet-stream`.
-const CONFIG_MEDIA_TYPES: [&str; 4] = [MEDIA_CONFIG, "application/vnd.docker.container.image.v1+json", "application/octet-stream", ""];
+const CONFIG_MEDIA_TYPES: [&str; 4] = [
+    MEDIA_CONFIG,
+    "application/vnd.docker.container.image.v1+json",
+    "application/octet-stream",
+    "",
+];
 
 const MANIFEST_FIELDS: &[&str] = &[
     "schemaVersion",
@@ -52,8 +59,18 @@ const MANIFEST_FIELDS: &[&str] = &[
     "os",
     "variant",
 ];
-const CONFIGURATION_FIELDS: &[&str] =
-    &["config", "rootfs", "diff_ids", "Entrypoint", "Cmd", "Env", "WorkingDir", "User", "StopSignal", "Volumes"];
+const CONFIGURATION_FIELDS: &[&str] = &[
+    "config",
+    "rootfs",
+    "diff_ids",
+    "Entrypoint",
+    "Cmd",
+    "Env",
+    "WorkingDir",
+    "User",
+    "StopSignal",
+    "Volumes",
+];
 
 /// An OCI content descriptor, which references a blob.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -85,11 +102,13 @@ impl Descriptor {
 
     /// Returns whether the media type is that of a manifest or index, or is missing.
     pub fn is_manifest_or_index(&self) -> bool {
-        [MEDIA_INDEX, MEDIA_MANIFEST, MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, ""].contains(&self.media_type.as_str())
+        [MEDIA_INDEX, MEDIA_MANIFEST, MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, ""]
+            .contains(&self.media_type.as_str())
     }
 
     fn is_filesystem_layer(&self) -> bool {
-        self.media_type.is_empty() || self.media_type.split(['.', '/', '+', '-']).any(|part| part == "tar")
+        self.media_type.is_empty()
+            || self.media_type.split(['.', '/', '+', '-']).any(|part| part == "tar")
     }
 
     /// Returns the embedded blob, if there is one and it matches the digest.
@@ -124,7 +143,11 @@ impl Platform {
             "armhf" | "armel" => "arm",
             other => other,
         };
-        match (host, architecture, self.variant.as_deref().unwrap_or_default().trim_start_matches('v')) {
+        match (
+            host,
+            architecture,
+            self.variant.as_deref().unwrap_or_default().trim_start_matches('v'),
+        ) {
             (_, _, "" | "1" | "8" | "8.0") if architecture == host => Some(0),
             ("amd64", "386", _) | ("arm64", "arm", "" | "7" | "8") => Some(1),
             ("arm64", "arm", _) => Some(2),
@@ -162,9 +185,13 @@ impl Manifest {
     ///
     /// Returns [`Error::Invalid`] with the offending media type.
     pub fn ensure_image(&self) -> Result<(), Error> {
-        let config = Some(&self.config).filter(|config| !CONFIG_MEDIA_TYPES.contains(&config.media_type.as_str()));
+        let config = Some(&self.config)
+            .filter(|config| !CONFIG_MEDIA_TYPES.contains(&config.media_type.as_str()));
         match config.or_else(|| self.layers.iter().find(|layer| !layer.is_filesystem_layer())) {
-            Some(blob) => Err(Error::Invalid(format!("the manifest describes an artifact ({}), not a container image", blob.media_type))),
+            Some(blob) => Err(Error::Invalid(format!(
+                "the manifest describes an artifact ({}), not a container image",
+                blob.media_type
+            ))),
             None => Ok(()),
         }
     }
@@ -196,7 +223,8 @@ pub struct RootFs {
     pub diff_ids: Vec<String>,
 }
 
-/// Ignores unused fields and the values of `Volumes`, where Go accepts `null` and [`Config`] does not.
+/// Ignores unused fields and the values of `Volumes`, where Go accepts `null` and [`Config`] does
+/// not.
 fn deserialize_config<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::Error> {
     let mut fields = Map::deserialize(deserializer)?;
     fields.retain(|name, _| CONFIGURATION_FIELDS.contains(&name.as_str()));
@@ -238,14 +266,17 @@ pub enum Document {
 ///
 /// Fails for malformed JSON, schema 1 manifests and invalid digests.
 pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
-    let value: Value =
-        go_json::decode(bytes, MANIFEST_FIELDS).map_err(|e| Error::Invalid(format!("the image manifest is not JSON: {e}")))?;
+    let value: Value = go_json::decode(bytes, MANIFEST_FIELDS)
+        .map_err(|e| Error::Invalid(format!("the image manifest is not JSON: {e}")))?;
     if value.get("schemaVersion").and_then(Value::as_u64) == Some(1) {
         return Err(Error::Invalid(
-            "the image has a schema 1 manifest, which is obsolete; convert it with `skopeo copy --format v2s2`".into(),
+            "the image has a schema 1 manifest, which is obsolete; \
+             convert it with `skopeo copy --format v2s2`"
+                .into(),
         ));
     }
-    let invalid = |e: serde_json::Error| Error::Invalid(format!("the image manifest is malformed: {e}"));
+    let invalid =
+        |e: serde_json::Error| Error::Invalid(format!("the image manifest is malformed: {e}"));
     if value.get("manifests").is_some() || value["mediaType"] == MEDIA_INDEX {
         let index: Index = serde_json::from_value(value).map_err(invalid)?;
         for descriptor in &index.manifests {
@@ -273,23 +304,34 @@ pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
 /// `layers`.
 pub fn parse_configuration(bytes: &[u8], layers: usize) -> Result<Configuration, Error> {
     if layers > limits::MAX_LAYERS {
-        return Err(Error::Invalid(format!("the image has {layers} layers, more than {}", limits::MAX_LAYERS)));
+        return Err(Error::Invalid(format!(
+            "the image has {layers} layers, more than {}",
+            limits::MAX_LAYERS
+        )));
     }
-    let configuration: Configuration =
-        go_json::decode(bytes, CONFIGURATION_FIELDS).map_err(|e| Error::Invalid(format!("the image configuration is malformed: {e}")))?;
+    let configuration: Configuration = go_json::decode(bytes, CONFIGURATION_FIELDS)
+        .map_err(|e| Error::Invalid(format!("the image configuration is malformed: {e}")))?;
     if configuration.rootfs.diff_ids.len() != layers {
-        return Err(Error::Invalid(format!("the image has {layers} layers and {} diff_ids", configuration.rootfs.diff_ids.len())));
+        return Err(Error::Invalid(format!(
+            "the image has {layers} layers and {} diff_ids",
+            configuration.rootfs.diff_ids.len()
+        )));
     }
     for diff_id in &configuration.rootfs.diff_ids {
-        checked_digest(diff_id).ok_or_else(|| Error::Invalid(format!("the diff_id {diff_id:?} is not a sha256 digest")))?;
+        checked_digest(diff_id).ok_or_else(|| {
+            Error::Invalid(format!("the diff_id {diff_id:?} is not a sha256 digest"))
+        })?;
     }
     Ok(configuration)
 }
 
 fn check_descriptor(descriptor: &Descriptor) -> Result<(), Error> {
-    checked_digest(&descriptor.digest)
-        .map(|_| ())
-        .ok_or_else(|| Error::Invalid(format!("the digest {:?} is not sha256: and 64 hexadecimal digits", descriptor.digest)))
+    checked_digest(&descriptor.digest).map(|_| ()).ok_or_else(|| {
+        Error::Invalid(format!(
+            "the digest {:?} is not sha256: and 64 hexadecimal digits",
+            descriptor.digest
+        ))
+    })
 }
 
 /// Returns the host architecture as named in images (`GOARCH`).
@@ -310,18 +352,31 @@ pub fn architecture() -> &'static str {
 ///
 /// Fails if no entry can run on that architecture.
 pub fn choose_platform<'a>(index: &'a Index, architecture: &str) -> Result<&'a Descriptor, Error> {
-    let images = index.manifests.iter().filter(|entry| entry.is_manifest_or_index() && !entry.is_attestation());
+    let images = index
+        .manifests
+        .iter()
+        .filter(|entry| entry.is_manifest_or_index() && !entry.is_attestation());
     let ranked = images.filter_map(|entry| {
-        let rank = entry.platform.as_ref().map_or(Some(u8::MAX), |platform| platform.rank(architecture))?;
+        let rank = entry
+            .platform
+            .as_ref()
+            .map_or(Some(u8::MAX), |platform| platform.rank(architecture))?;
         let may_be_artifact = !CONFIG_MEDIA_TYPES.contains(&entry.artifact_type.as_str());
         Some(((may_be_artifact, rank), entry))
     });
     if let Some((_, best)) = ranked.min_by_key(|(rank, _)| *rank) {
         return Ok(best);
     }
-    let offered: Vec<_> =
-        index.manifests.iter().filter_map(|d| d.platform.as_ref()).map(|p| format!("{}/{}", p.os, p.architecture)).collect();
-    Err(Error::Invalid(format!("the image has no manifest for linux/{architecture}; it offers: {}", offered.join(", "))))
+    let offered: Vec<_> = index
+        .manifests
+        .iter()
+        .filter_map(|d| d.platform.as_ref())
+        .map(|p| format!("{}/{}", p.os, p.architecture))
+        .collect();
+    Err(Error::Invalid(format!(
+        "the image has no manifest for linux/{architecture}; it offers: {}",
+        offered.join(", ")
+    )))
 }
 
 #[cfg(test)]
@@ -345,20 +400,58 @@ mod tests {
     fn platforms() {
         type Offered = Option<(&'static str, &'static str, Option<&'static str>)>;
         let cases: Vec<(&str, Vec<Offered>, Option<usize>)> = vec![
-            ("the one that fits", vec![Some(("linux", "arm64", None)), Some(("linux", "amd64", None))], Some(1)),
-            ("not windows", vec![Some(("windows", "amd64", None)), Some(("linux", "amd64", None))], Some(1)),
-            ("plain before variant", vec![Some(("linux", "amd64", Some("v3"))), Some(("linux", "amd64", None))], Some(1)),
+            (
+                "the one that fits",
+                vec![Some(("linux", "arm64", None)), Some(("linux", "amd64", None))],
+                Some(1),
+            ),
+            (
+                "not windows",
+                vec![Some(("windows", "amd64", None)), Some(("linux", "amd64", None))],
+                Some(1),
+            ),
+            (
+                "plain before variant",
+                vec![Some(("linux", "amd64", Some("v3"))), Some(("linux", "amd64", None))],
+                Some(1),
+            ),
             ("only one, unnamed", vec![None], Some(0)),
-            ("attestations are skipped", vec![Some(("unknown", "unknown", None)), Some(("linux", "amd64", None))], Some(1)),
+            (
+                "attestations are skipped",
+                vec![Some(("unknown", "unknown", None)), Some(("linux", "amd64", None))],
+                Some(1),
+            ),
             ("two unnamed", vec![None, None], Some(0)),
-            ("alias", vec![Some(("linux", "aarch64", None)), Some(("Linux", "x86_64", None))], Some(1)),
-            ("v1 is plain", vec![Some(("linux", "amd64", Some("v3"))), Some(("linux", "amd64", Some("v1")))], Some(1)),
-            ("32-bit fallback", vec![Some(("linux", "arm64", None)), Some(("linux", "386", None))], Some(1)),
-            ("64-bit first", vec![Some(("linux", "386", None)), Some(("linux", "amd64", None))], Some(1)),
+            (
+                "alias",
+                vec![Some(("linux", "aarch64", None)), Some(("Linux", "x86_64", None))],
+                Some(1),
+            ),
+            (
+                "v1 is plain",
+                vec![Some(("linux", "amd64", Some("v3"))), Some(("linux", "amd64", Some("v1")))],
+                Some(1),
+            ),
+            (
+                "32-bit fallback",
+                vec![Some(("linux", "arm64", None)), Some(("linux", "386", None))],
+                Some(1),
+            ),
+            (
+                "64-bit first",
+                vec![Some(("linux", "386", None)), Some(("linux", "amd64", None))],
+                Some(1),
+            ),
             ("none", vec![Some(("linux", "s390x", None))], None),
         ];
         for (name, platforms, expected) in cases {
-            let index = Index { manifests: platforms.iter().enumerate().map(|(n, p)| descriptor(*p, n as u8)).collect() };
+            let index = Index {
+                manifests: platforms
+                    .iter()
+                    .enumerate()
+                    .map(|(n, p)| descriptor(*p, n as u8))
+                    .collect(),
+            };
             let chosen = choose_platform(&index, "amd64").ok().map(|d| d.digest.clone());
             assert_eq!(chosen, expected.map(|n| index.manifests[n].digest.clone()), "{name}");
         }
@@ -369,9 +462,15 @@ mod tests {
         for (name, bytes) in [
             ("not JSON", "{"),
             ("schema 1", r#"{"schemaVersion":1}"#),
-            ("path as digest", r#"{"schemaVersion":2,"manifests":[{"digest":"sha256:../../etc/passwd","size":1}]}"#),
+            (
+                "path as digest",
+                r#"{"schemaVersion":2,"manifests":[{"digest":"sha256:../../etc/passwd","size":1}]}"#,
+            ),
             ("no config", r#"{"schemaVersion":2,"layers":[]}"#),
-            ("negative size", r#"{"schemaVersion":2,"manifests":[{"digest":"sha256:","size":-1}]}"#),
+            (
+                "negative size",
+                r#"{"schemaVersion":2,"manifests":[{"digest":"sha256:","size":-1}]}"#,
+            ),
         ] {
             assert!(matches!(parse_document(bytes.as_bytes()), Err(Error::Invalid(_))), "{name}");
         }
@@ -382,7 +481,10 @@ mod tests {
     #[test]
     fn accepts_null_map_values_and_sorts_volumes() {
         let text = br#"{"config": {"Volumes": {"/c": {}, "/a": null, "/b": {}}, "Labels": {"a": null}}, "rootfs": {}}"#;
-        assert_eq!(parse_configuration(text, 0).unwrap().image_config().volumes, ["/a", "/b", "/c"]);
+        assert_eq!(
+            parse_configuration(text, 0).unwrap().image_config().volumes,
+            ["/a", "/b", "/c"]
+        );
     }
 
     #[test]

@@ -21,10 +21,19 @@ pub fn write_empty_layout(root: &Path) -> io::Result<()> {
     };
     // Two blocks of zeros end a tar archive.
     let layer = write_blob(MediaType::ImageLayer, &[0; 1024])?;
-    let config = json!({"architecture": "amd64", "os": "linux", "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
-                        "rootfs": {"type": "layers", "diff_ids": [layer.digest()]}});
+    let config = json!({
+        "architecture": "amd64",
+        "os": "linux",
+        "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
+        "rootfs": {"type": "layers", "diff_ids": [layer.digest()]},
+    });
     let config = write_blob(MediaType::ImageConfig, config.to_string().as_bytes())?;
-    let manifest = json!({"schemaVersion": SCHEMA_VERSION, "mediaType": MediaType::ImageManifest, "config": config, "layers": [layer]});
+    let manifest = json!({
+        "schemaVersion": SCHEMA_VERSION,
+        "mediaType": MediaType::ImageManifest,
+        "config": config,
+        "layers": [layer],
+    });
     let manifest = write_blob(MediaType::ImageManifest, manifest.to_string().as_bytes())?;
     let index = json!({"schemaVersion": SCHEMA_VERSION, "manifests": [manifest]});
     fs::write(root.join("index.json"), index.to_string())?;

@@ -3,8 +3,9 @@
 //! `oci_spec::distribution::Reference` is not used: it rejects IPv6 registries (test
 //! `parses_and_normalizes_references`) and accepts invalid ports (`rejects_invalid_references`).
 
-use crate::Error;
 use std::fmt;
+
+use crate::Error;
 
 /// The registry used when a reference names none.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
@@ -67,15 +68,20 @@ impl Reference {
             None => (name, None),
         };
         let (registry, repository) = match path.split_once('/') {
-            Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" || first.starts_with('[') => {
+            Some((first, rest))
+                if first.contains(['.', ':']) || first == "localhost" || first.starts_with('[') =>
+            {
                 (first.to_string(), rest.to_string())
             }
             Some(_) => (DEFAULT_REGISTRY.to_string(), path.to_string()),
             None => (DEFAULT_REGISTRY.to_string(), format!("library/{path}")),
         };
         let registry = canonical_registry(&registry).to_owned();
-        let repository =
-            if registry == DEFAULT_REGISTRY && !repository.contains('/') { format!("library/{repository}") } else { repository };
+        let repository = if registry == DEFAULT_REGISTRY && !repository.contains('/') {
+            format!("library/{repository}")
+        } else {
+            repository
+        };
         if !is_valid_registry(&registry) {
             return Err(invalid("the registry is not a host name with an optional port"));
         }
@@ -84,13 +90,22 @@ impl Reference {
         }
         let version = match (digest, tag) {
             (Some(digest), _) => {
-                Version::Digest(checked_digest(digest).ok_or_else(|| invalid("the digest is not sha256: and 64 hexadecimal digits"))?)
+                Version::Digest(checked_digest(digest).ok_or_else(|| {
+                    invalid("the digest is not sha256: and 64 hexadecimal digits")
+                })?)
             }
             (None, Some(tag)) => {
                 let mut letters = tag.chars();
-                let first_ok = letters.next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
-                if !first_ok || tag.len() > 128 || !letters.all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-                    return Err(invalid("the tag must have at most 128 letters, digits, '_', '.' or '-', and must not start with '.' or '-'"));
+                let first_ok =
+                    letters.next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
+                if !first_ok
+                    || tag.len() > 128
+                    || !letters.all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+                {
+                    return Err(invalid(
+                        "the tag must have at most 128 letters, digits, '_', '.' or '-', and must \
+                         not start with '.' or '-'",
+                    ));
                 }
                 Version::Tag(tag.to_string())
             }
@@ -120,7 +135,9 @@ pub fn is_loopback(registry: &str) -> bool {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => registry.split(':').next().unwrap_or_default(),
     };
-    host == "localhost" || host.ends_with(".localhost") || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    host == "localhost"
+        || host.ends_with(".localhost")
+        || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Returns the digest if it is a well-formed SHA-256, SHA-384 or SHA-512 digest.
@@ -137,7 +154,9 @@ pub(crate) fn is_valid_registry(registry: &str) -> bool {
     let (host, port) = match registry.strip_prefix('[') {
         Some(rest) => match rest.split_once(']') {
             Some((ip, "")) => return ip.parse::<std::net::Ipv6Addr>().is_ok(),
-            Some((ip, port)) if ip.parse::<std::net::Ipv6Addr>().is_ok() => ("ipv6", port.strip_prefix(':').or(Some(""))),
+            Some((ip, port)) if ip.parse::<std::net::Ipv6Addr>().is_ok() => {
+                ("ipv6", port.strip_prefix(':').or(Some("")))
+            }
             _ => return false,
         },
         None => match registry.split_once(':') {
@@ -203,7 +222,11 @@ mod tests {
         for (input, expected) in cases {
             let parsed = Reference::parse(input).unwrap();
             assert_eq!(parsed.to_string(), expected, "{input}");
-            assert_eq!(Reference::parse(&expected).unwrap(), parsed, "normalising twice changes {expected}");
+            assert_eq!(
+                Reference::parse(&expected).unwrap(),
+                parsed,
+                "normalising twice changes {expected}"
+            );
         }
     }
 
@@ -232,16 +255,23 @@ mod tests {
             "[::g]/a",
         ] {
             let result = Reference::parse(input);
-            assert!(matches!(result, Err(Error::InvalidReference(ref text, _)) if text == input), "{input:?} gave {result:?}");
+            assert!(
+                matches!(result, Err(Error::InvalidReference(ref text, _)) if text == input),
+                "{input:?} gave {result:?}"
+            );
         }
     }
 
     #[test]
     #[allow(clippy::unwrap_used)]
     fn plain_http_only_on_loopback() {
-        for (input, expected) in
-            [("localhost:5000/a", true), ("127.0.0.1/a", true), ("[::1]:5000/a", true), ("10.0.0.1:5000/a", false), ("perl", false)]
-        {
+        for (input, expected) in [
+            ("localhost:5000/a", true),
+            ("127.0.0.1/a", true),
+            ("[::1]:5000/a", true),
+            ("10.0.0.1:5000/a", false),
+            ("perl", false),
+        ] {
             assert_eq!(Reference::parse(input).unwrap().is_loopback(), expected, "{input}");
         }
     }

@@ -3,21 +3,30 @@
 //! Every buffered response has a size limit (ADR 0032). Credentials are not sent to redirect
 //! targets.
 
-use super::config::Endpoint;
-use super::error::RegistryError;
-use super::transport::Transport;
-use crate::limits::{MANIFEST_RETRIES, MANIFEST_RETRY_DELAY, MAX_MANIFEST_BYTES, MAX_REDIRECTIONS, MAX_ERROR_BODY_BYTES, MAX_TOKEN_BYTES};
-use crate::oci::document::{MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, MEDIA_INDEX, MEDIA_MANIFEST};
-use crate::oci::reference::checked_digest;
-use http_auth::ChallengeRef;
-use reqwest::{
-    Method, Request, RequestBuilder, Response, StatusCode, Url,
-    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE},
-};
-use serde::Deserialize;
 use std::sync::{
     Arc, Mutex, PoisonError,
     atomic::{AtomicBool, Ordering},
+};
+
+use http_auth::ChallengeRef;
+use reqwest::{
+    Method, Request, RequestBuilder, Response, StatusCode, Url,
+    header::{
+        ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE,
+    },
+};
+use serde::Deserialize;
+
+use super::{config::Endpoint, error::RegistryError, transport::Transport};
+use crate::{
+    limits::{
+        MANIFEST_RETRIES, MANIFEST_RETRY_DELAY, MAX_ERROR_BODY_BYTES, MAX_MANIFEST_BYTES,
+        MAX_REDIRECTIONS, MAX_TOKEN_BYTES,
+    },
+    oci::{
+        document::{MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, MEDIA_INDEX, MEDIA_MANIFEST},
+        reference::checked_digest,
+    },
 };
 
 /// A user and a password, or an empty user and an OAuth 2 refresh token.
@@ -50,9 +59,22 @@ pub struct Manifest {
 }
 
 impl Repository {
-    pub fn new(endpoint: Arc<Endpoint>, transport: Arc<Transport>, name: &str, credential: Option<Credential>) -> Self {
+    pub fn new(
+        endpoint: Arc<Endpoint>,
+        transport: Arc<Transport>,
+        name: &str,
+        credential: Option<Credential>,
+    ) -> Self {
         let (authorization, redirected, has_succeeded) = Default::default();
-        Self { endpoint, transport, has_succeeded, name: name.to_owned(), credential, authorization, redirected }
+        Self {
+            endpoint,
+            transport,
+            has_succeeded,
+            name: name.to_owned(),
+            credential,
+            authorization,
+            redirected,
+        }
     }
 
     pub fn host(&self) -> &str {
@@ -71,7 +93,10 @@ impl Repository {
     /// Fails if the request fails or the manifest is too large.
     pub async fn manifest(&self, version: &str) -> Result<Manifest, RegistryError> {
         let response = self.request_manifest(Method::GET, version).await?;
-        Ok(Manifest { reported_digest: reported_digest(&response), bytes: read_body(response, "manifest", MAX_MANIFEST_BYTES).await? })
+        Ok(Manifest {
+            reported_digest: reported_digest(&response),
+            bytes: read_body(response, "manifest", MAX_MANIFEST_BYTES).await?,
+        })
     }
 
     /// Fetches only the manifest's digest. Returns `None` if the registry does not provide it, in
@@ -83,7 +108,9 @@ impl Repository {
     pub async fn digest(&self, version: &str) -> Result<Option<String>, RegistryError> {
         match self.request_manifest(Method::HEAD, version).await {
             Ok(response) => Ok(reported_digest(&response)),
-            Err(RegistryError::Status { status, .. }) if status != StatusCode::UNAUTHORIZED => Ok(None),
+            Err(RegistryError::Status { status, .. }) if status != StatusCode::UNAUTHORIZED => {
+                Ok(None)
+            }
             Err(probe) => Err(probe),
         }
     }
@@ -94,20 +121,50 @@ impl Repository {
     /// # Errors
     ///
     /// Fails on a transport error or an unsuccessful status.
-    pub async fn blob(&self, digest: &str, external: Option<&str>, from: u64) -> Result<Response, RegistryError> {
-        let with_range = |builder: RequestBuilder| if from == 0 { builder } else { builder.header(RANGE, format!("bytes={from}-")) };
+    pub async fn blob(
+        &self,
+        digest: &str,
+        external: Option<&str>,
+        from: u64,
+    ) -> Result<Response, RegistryError> {
+        let with_range = |builder: RequestBuilder| {
+            if from == 0 { builder } else { builder.header(RANGE, format!("bytes={from}-")) }
+        };
         match external {
-            Some(url) => check_status(self.follow_redirects(&with_range(self.request(Method::GET, url)).build()?, None).await?).await,
-            None => self.send(with_range(self.api_request(Method::GET, &format!("{}/blobs/{digest}", self.name)).await?)).await,
+            Some(url) => {
+                check_status(
+                    self.follow_redirects(
+                        &with_range(self.request(Method::GET, url)).build()?,
+                        None,
+                    )
+                    .await?,
+                )
+                .await
+            }
+            None => {
+                self.send(with_range(
+                    self.api_request(Method::GET, &format!("{}/blobs/{digest}", self.name)).await?,
+                ))
+                .await
+            }
         }
     }
 
-    async fn request_manifest(&self, method: Method, version: &str) -> Result<Response, RegistryError> {
-        let accepted = [MEDIA_INDEX, MEDIA_MANIFEST, MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, "*/*"].join(", ");
+    async fn request_manifest(
+        &self,
+        method: Method,
+        version: &str,
+    ) -> Result<Response, RegistryError> {
+        let accepted =
+            [MEDIA_INDEX, MEDIA_MANIFEST, MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, "*/*"]
+                .join(", ");
         let path = format!("{}/manifests/{version}", self.name);
         let mut retries = 0;
         loop {
-            match self.send(self.api_request(method.clone(), &path).await?.header(ACCEPT, &accepted)).await {
+            match self
+                .send(self.api_request(method.clone(), &path).await?.header(ACCEPT, &accepted))
+                .await
+            {
                 Err(error) if error.is_overload() && retries < MANIFEST_RETRIES => retries += 1,
                 result => return result,
             }
@@ -120,9 +177,15 @@ impl Repository {
         self.transport.client(&self.endpoint.root).request(method, url)
     }
 
-    async fn api_request(&self, method: Method, path: &str) -> Result<RequestBuilder, RegistryError> {
+    async fn api_request(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> Result<RequestBuilder, RegistryError> {
         let root = self.transport.detect_root().await?;
-        let request = self.request(method, &format!("{root}{path}")).headers(self.endpoint.settings.headers.clone());
+        let request = self
+            .request(method, &format!("{root}{path}"))
+            .headers(self.endpoint.settings.headers.clone());
         Ok(request.query(&[("ns", &self.endpoint.namespace)]))
     }
 
@@ -136,23 +199,32 @@ impl Repository {
         let challenge_response = match response.status() {
             StatusCode::UNAUTHORIZED => Some(&response),
             // Some registries hide private repositories this way and only challenge on `/v2/`.
-            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND if cached.is_none() && self.credential.is_some() => {
-                probe = self.follow_redirects(&self.api_request(Method::GET, "").await?.build()?, None).await?;
+            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND
+                if cached.is_none() && self.credential.is_some() =>
+            {
+                probe = self
+                    .follow_redirects(&self.api_request(Method::GET, "").await?.build()?, None)
+                    .await?;
                 Some(&probe)
             }
             _ => None,
         };
-        if let Some(challenge_response) = challenge_response.filter(|reply| is_same_server(request.url(), reply.url()))
-            && let Some(authorization) = self.authenticate(challenge_response, self.credential.as_ref(), Some(&self.name)).await?
+        if let Some(challenge_response) =
+            challenge_response.filter(|reply| is_same_server(request.url(), reply.url()))
+            && let Some(authorization) = self
+                .authenticate(challenge_response, self.credential.as_ref(), Some(&self.name))
+                .await?
         {
-            *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = Some(authorization.clone());
+            *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(authorization.clone());
             response = self.follow_redirects(&request, Some(&authorization)).await?;
         }
         if response.status() == StatusCode::UNAUTHORIZED
             && !is_same_server(request.url(), response.url())
             && let Some(token) = self.authenticate(&response, None, None).await?
         {
-            *self.redirected.lock().unwrap_or_else(PoisonError::into_inner) = Some((response.url().clone(), token));
+            *self.redirected.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((response.url().clone(), token));
             let cached = self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
             response = self.follow_redirects(&request, cached.as_ref()).await?;
         }
@@ -162,14 +234,22 @@ impl Repository {
 
     /// Follows redirects manually, because reqwest leaks credentials to a second host that
     /// redirects to itself.
-    async fn follow_redirects(&self, request: &Request, authorization: Option<&Authorization>) -> Result<Response, RegistryError> {
+    async fn follow_redirects(
+        &self,
+        request: &Request,
+        authorization: Option<&Authorization>,
+    ) -> Result<Response, RegistryError> {
         let mut url = request.url().clone();
         let redirected = self.redirected.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for _ in 0..=MAX_REDIRECTIONS {
             let is_original = is_same_server(request.url(), &url);
-            let redirect_token = redirected.as_ref().filter(|(target, _)| target.origin() == url.origin()).map(|(_, token)| token);
+            let redirect_token = redirected
+                .as_ref()
+                .filter(|(target, _)| target.origin() == url.origin())
+                .map(|(_, token)| token);
             let authorization = authorization.filter(|_| is_original).or(redirect_token);
-            let mut hop = self.transport.client(&url).request(request.method().clone(), url.clone());
+            let mut hop =
+                self.transport.client(&url).request(request.method().clone(), url.clone());
             // Configured headers and the body may hold secrets, so they stay with the first server.
             for (name, value) in request.headers() {
                 let is_replaced = name == AUTHORIZATION && authorization.is_some();
@@ -177,22 +257,29 @@ impl Repository {
                     hop = hop.header(name, value);
                 }
             }
-            if let Some(body) = request.body().and_then(|body| body.as_bytes()).filter(|_| is_original) {
+            if let Some(body) =
+                request.body().and_then(|body| body.as_bytes()).filter(|_| is_original)
+            {
                 hop = hop.body(body.to_vec());
             }
             let response = match authorization {
-                Some(Authorization::Basic((user, password))) => hop.basic_auth(user, Some(password)),
+                Some(Authorization::Basic((user, password))) => {
+                    hop.basic_auth(user, Some(password))
+                }
                 Some(Authorization::Bearer(token)) => hop.bearer_auth(token),
                 None => hop,
             };
             let response = response.send().await?;
-            let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
+            let location =
+                response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
             match location.and_then(|location| url.join(location.to_str().ok()?).ok()) {
                 Some(next) => url = next,
                 None => return Ok(response),
             }
         }
-        Err(RegistryError::Other(format!("the registry redirects more than {MAX_REDIRECTIONS} times")))
+        Err(RegistryError::Other(format!(
+            "the registry redirects more than {MAX_REDIRECTIONS} times"
+        )))
     }
 
     /// Answers an authentication challenge, or returns `None` if none is usable. `name` is the
@@ -203,16 +290,30 @@ impl Repository {
         credential: Option<&Credential>,
         name: Option<&str>,
     ) -> Result<Option<Authorization>, RegistryError> {
-        let headers = response.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-        let challenges: Vec<ChallengeRef<'_>> = headers.flat_map(http_auth::ChallengeParser::new).flatten().collect();
-        let find_challenge = |scheme: &str| challenges.iter().find(|challenge| challenge.scheme.eq_ignore_ascii_case(scheme));
+        let headers = response
+            .headers()
+            .get_all(WWW_AUTHENTICATE)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
+        let challenges: Vec<ChallengeRef<'_>> =
+            headers.flat_map(http_auth::ChallengeParser::new).flatten().collect();
+        let find_challenge = |scheme: &str| {
+            challenges.iter().find(|challenge| challenge.scheme.eq_ignore_ascii_case(scheme))
+        };
         match find_challenge("bearer") {
-            Some(challenge) => Ok(Some(Authorization::Bearer(self.fetch_token(challenge, credential, name).await?))),
+            Some(challenge) => Ok(Some(Authorization::Bearer(
+                self.fetch_token(challenge, credential, name).await?,
+            ))),
             None => Ok(find_challenge("basic").and(credential.cloned()).map(Authorization::Basic)),
         }
     }
 
-    async fn fetch_token(&self, challenge: &ChallengeRef<'_>, credential: Option<&Credential>, name: Option<&str>) -> Result<String, RegistryError> {
+    async fn fetch_token(
+        &self,
+        challenge: &ChallengeRef<'_>,
+        credential: Option<&Credential>,
+        name: Option<&str>,
+    ) -> Result<String, RegistryError> {
         /// Servers set either field or both.
         #[derive(Deserialize)]
         struct TokenResponse {
@@ -223,25 +324,45 @@ impl Repository {
             let found = challenge.params.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
             found.map(|(_, value)| value.to_unescaped())
         };
-        let realm = parameter("realm").ok_or_else(|| RegistryError::Other("the registry's Bearer challenge has no realm".into()))?;
+        let realm = parameter("realm").ok_or_else(|| {
+            RegistryError::Other("the registry's Bearer challenge has no realm".into())
+        })?;
         // A registry-wide challenge has a placeholder scope or none.
-        let (pull_scope, requested_scopes) = (name.map(|name| format!("repository:{name}:pull")), parameter("scope").unwrap_or_default());
-        let scopes: Vec<&str> = requested_scopes.split_whitespace().filter(|scope| Some(*scope) != pull_scope.as_deref()).chain(pull_scope.as_deref()).collect();
+        let (pull_scope, requested_scopes) = (
+            name.map(|name| format!("repository:{name}:pull")),
+            parameter("scope").unwrap_or_default(),
+        );
+        let scopes: Vec<&str> = requested_scopes
+            .split_whitespace()
+            .filter(|scope| Some(*scope) != pull_scope.as_deref())
+            .chain(pull_scope.as_deref())
+            .collect();
         // Without a name the challenge is from a redirect's target, which must not get the headers.
-        let headers = if name.is_some() { self.endpoint.settings.headers.clone() } else { HeaderMap::new() };
-        let response = match self.request_token(&realm, parameter("service").as_deref(), &scopes, credential, headers).await {
+        let headers =
+            if name.is_some() { self.endpoint.settings.headers.clone() } else { HeaderMap::new() };
+        let response = match self
+            .request_token(&realm, parameter("service").as_deref(), &scopes, credential, headers)
+            .await
+        {
             // Token servers report bad credentials with various statuses (Docker Hub also uses
             // 429). Map them to 401 so that other credentials are tried.
             Err(RegistryError::Status { status, .. })
-                if status.is_client_error() && (credential.is_some() || status != StatusCode::TOO_MANY_REQUESTS) =>
+                if status.is_client_error()
+                    && (credential.is_some() || status != StatusCode::TOO_MANY_REQUESTS) =>
             {
                 Err(RegistryError::Status { status: StatusCode::UNAUTHORIZED, reason: None })
             }
             outcome => outcome,
         }?;
-        let reply = serde_json::from_slice::<TokenResponse>(&read_body(response, "token", MAX_TOKEN_BYTES).await?).ok();
-        let token = reply.and_then(|reply| reply.token.filter(|token| !token.is_empty()).or(reply.access_token));
-        token.ok_or_else(|| RegistryError::Other("the registry's token response contains no token".into()))
+        let reply = serde_json::from_slice::<TokenResponse>(
+            &read_body(response, "token", MAX_TOKEN_BYTES).await?,
+        )
+        .ok();
+        let token = reply
+            .and_then(|reply| reply.token.filter(|token| !token.is_empty()).or(reply.access_token));
+        token.ok_or_else(|| {
+            RegistryError::Other("the registry's token response contains no token".into())
+        })
     }
 
     /// Uses Docker's GET protocol, or OAuth 2 for refresh tokens and for servers without GET.
@@ -256,14 +377,33 @@ impl Repository {
         let service = service.map(|service| ("service", service));
         headers.remove(HOST);
         let grant = match credential {
-            Some((user, token)) if user.is_empty() => vec![("grant_type", "refresh_token"), ("refresh_token", token.as_str())],
+            Some((user, token)) if user.is_empty() => {
+                vec![("grant_type", "refresh_token"), ("refresh_token", token.as_str())]
+            }
             _ => {
-                let query: Vec<_> = scopes.iter().map(|scope| ("scope", *scope)).chain(service).collect();
-                let request = self.request(Method::GET, realm).headers(headers.clone()).query(&query).build()?;
-                let response = self.follow_redirects(&request, credential.cloned().map(Authorization::Basic).as_ref()).await?;
+                let query: Vec<_> =
+                    scopes.iter().map(|scope| ("scope", *scope)).chain(service).collect();
+                let request = self
+                    .request(Method::GET, realm)
+                    .headers(headers.clone())
+                    .query(&query)
+                    .build()?;
+                let response = self
+                    .follow_redirects(
+                        &request,
+                        credential.cloned().map(Authorization::Basic).as_ref(),
+                    )
+                    .await?;
                 match (credential, response.status()) {
-                    (Some((user, password)), StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => {
-                        vec![("grant_type", "password"), ("username", user.as_str()), ("password", password.as_str())]
+                    (
+                        Some((user, password)),
+                        StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED,
+                    ) => {
+                        vec![
+                            ("grant_type", "password"),
+                            ("username", user.as_str()),
+                            ("password", password.as_str()),
+                        ]
                     }
                     _ => return check_status(response).await,
                 }
@@ -275,14 +415,19 @@ impl Repository {
             .append_pair("scope", &scopes.join(" "))
             .append_pair("client_id", "piecework")
             .finish();
-        let request = self.request(Method::POST, realm).headers(headers).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let request = self
+            .request(Method::POST, realm)
+            .headers(headers)
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         check_status(self.follow_redirects(&request.body(form).build()?, None).await?).await
     }
 }
 
 /// Whether `target` has the origin of `original`, or is its upgrade from port 80 to HTTPS.
 fn is_same_server(original: &Url, target: &Url) -> bool {
-    let is_upgrade = target.scheme() == "https" && target.host() == original.host() && original.port().or(target.port()).is_none();
+    let is_upgrade = target.scheme() == "https"
+        && target.host() == original.host()
+        && original.port().or(target.port()).is_none();
     is_upgrade || original.origin() == target.origin()
 }
 
@@ -296,14 +441,23 @@ async fn check_status(response: Response) -> Result<Response, RegistryError> {
         return Ok(response);
     }
     // The status is enough if the body cannot be read.
-    Err(RegistryError::from_response(status, &read_body(response, "error response", MAX_ERROR_BODY_BYTES).await.unwrap_or_default()))
+    Err(RegistryError::from_response(
+        status,
+        &read_body(response, "error response", MAX_ERROR_BODY_BYTES).await.unwrap_or_default(),
+    ))
 }
 
-async fn read_body(mut response: Response, description: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
+async fn read_body(
+    mut response: Response,
+    description: &str,
+    limit: u64,
+) -> Result<Vec<u8>, RegistryError> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         if (bytes.len() + chunk.len()) as u64 > limit {
-            return Err(RegistryError::Other(format!("the registry's {description} has more than {limit} bytes")));
+            return Err(RegistryError::Other(format!(
+                "the registry's {description} has more than {limit} bytes"
+            )));
         }
         bytes.extend_from_slice(&chunk);
     }

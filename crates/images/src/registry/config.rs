@@ -5,10 +5,14 @@ use std::{net::IpAddr, path::PathBuf, str::FromStr};
 use ipnet::IpNet;
 use url::Url;
 
-use super::hosts_file::{Capability, HostSettings, HostsFile};
-use super::tls::TlsSettings;
-use crate::Error;
-use crate::oci::reference::{DEFAULT_REGISTRY, canonical_registry, is_loopback, is_valid_registry};
+use super::{
+    hosts_file::{Capability, HostSettings, HostsFile},
+    tls::TlsSettings,
+};
+use crate::{
+    Error,
+    oci::reference::{DEFAULT_REGISTRY, canonical_registry, is_loopback, is_valid_registry},
+};
 
 /// The directories that containerd 2 searches by default.
 const DEFAULT_HOSTS_DIRS: [&str; 2] = ["/etc/containerd/certs.d", "/etc/docker/certs.d"];
@@ -36,8 +40,11 @@ impl FromStr for Mirror {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let pair = text.split_once('=').filter(|(registry, _)| is_valid_registry(registry));
-        let (registry, address) =
-            pair.ok_or_else(|| Error::Invalid("expected REGISTRY=[http://]HOST[:PORT], such as docker.io=127.0.0.1:5000".into()))?;
+        let (registry, address) = pair.ok_or_else(|| {
+            Error::Invalid(
+                "expected REGISTRY=[http://]HOST[:PORT], such as docker.io=127.0.0.1:5000".into(),
+            )
+        })?;
         Address::parse(address)?;
         Ok(Self { registry: canonical_registry(registry).to_owned(), address: address.to_owned() })
     }
@@ -59,8 +66,13 @@ impl FromStr for InsecureRegistry {
     fn from_str(text: &str) -> Result<Self, Error> {
         match (text.parse(), Address::parse(text)) {
             (Ok(network), _) => Ok(Self::Network(network)),
-            (_, Ok(Address { host, path: "", .. })) if is_valid_registry(host) => Ok(Self::Host(host.to_owned())),
-            _ => Err(Error::Invalid("expected HOST[:PORT] or a CIDR range, such as registry.lan:5000 or 10.0.0.0/8".into())),
+            (_, Ok(Address { host, path: "", .. })) if is_valid_registry(host) => {
+                Ok(Self::Host(host.to_owned()))
+            }
+            _ => Err(Error::Invalid(
+                "expected HOST[:PORT] or a CIDR range, such as registry.lan:5000 or 10.0.0.0/8"
+                    .into(),
+            )),
         }
     }
 }
@@ -69,8 +81,12 @@ impl InsecureRegistry {
     fn matches(&self, host: &str, url: &Url) -> bool {
         match (self, url.host()) {
             (Self::Host(name), _) => canonical_registry(name).eq_ignore_ascii_case(host),
-            (Self::Network(network), Some(url::Host::Ipv4(ip))) => network.contains(&IpAddr::V4(ip)),
-            (Self::Network(network), Some(url::Host::Ipv6(ip))) => network.contains(&IpAddr::V6(ip)),
+            (Self::Network(network), Some(url::Host::Ipv4(ip))) => {
+                network.contains(&IpAddr::V4(ip))
+            }
+            (Self::Network(network), Some(url::Host::Ipv6(ip))) => {
+                network.contains(&IpAddr::V6(ip))
+            }
             (Self::Network(_), _) => false,
         }
     }
@@ -115,20 +131,40 @@ impl RegistryConfig {
         for mirror in self.mirrors.iter().filter(|mirror| mirror.registry == registry) {
             let address = Address::parse(&mirror.address)?;
             // The flag cannot name a CA, so it comes from the mirror's own directory.
-            let settings = HostSettings { tls: HostsFile::load(roots, address.host)?.server_settings.tls, ..HostSettings::default() };
+            let settings = HostSettings {
+                tls: HostsFile::load(roots, address.host)?.server_settings.tls,
+                ..HostSettings::default()
+            };
             endpoints.push(self.build_endpoint(registry, &address, Role::FlagMirror, settings)?);
         }
         for (address, settings) in file.mirrors {
-            endpoints.push(self.build_endpoint(registry, &Address::parse(&address)?, Role::HostsFileMirror, settings)?);
+            endpoints.push(self.build_endpoint(
+                registry,
+                &Address::parse(&address)?,
+                Role::HostsFileMirror,
+                settings,
+            )?);
         }
-        let settings = HostSettings { override_path: file.server_settings.override_path && file.server.is_some(), ..file.server_settings };
+        let settings = HostSettings {
+            override_path: file.server_settings.override_path && file.server.is_some(),
+            ..file.server_settings
+        };
         let address = Address::parse(file.server.as_deref().unwrap_or(registry))?;
         endpoints.push(self.build_endpoint(registry, &address, Role::Server, settings)?);
         Ok(endpoints)
     }
 
-    fn build_endpoint(&self, registry: &str, address: &Address<'_>, role: Role, mut settings: HostSettings) -> Result<Endpoint, Error> {
-        let (http, https) = (address.to_root("http", settings.override_path)?, address.to_root("https", settings.override_path)?);
+    fn build_endpoint(
+        &self,
+        registry: &str,
+        address: &Address<'_>,
+        role: Role,
+        mut settings: HostSettings,
+    ) -> Result<Endpoint, Error> {
+        let (http, https) = (
+            address.to_root("http", settings.override_path)?,
+            address.to_root("https", settings.override_path)?,
+        );
         let host = canonical_registry(address.host).to_owned();
         let has_tls_settings = settings.tls != TlsSettings::default();
         let is_insecure = self.insecure.iter().any(|insecure| insecure.matches(&host, &https));
@@ -141,7 +177,14 @@ impl RegistryConfig {
             None if is_insecure => (https, Some(http)),
             _ => (https, None),
         };
-        Ok(Endpoint { namespace: (host != registry).then(|| registry.to_owned()), host, role, root, fallback_root, settings })
+        Ok(Endpoint {
+            namespace: (host != registry).then(|| registry.to_owned()),
+            host,
+            role,
+            root,
+            fallback_root,
+            settings,
+        })
     }
 }
 
@@ -154,13 +197,22 @@ struct Address<'a> {
 
 impl<'a> Address<'a> {
     fn parse(text: &'a str) -> Result<Self, Error> {
-        let (scheme, rest) = text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
+        let (scheme, rest) =
+            text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         if host.contains('@') {
-            return Err(Error::Invalid("a registry address must not contain credentials; put them in Docker's config.json".into()));
+            return Err(Error::Invalid(
+                "a registry address must not contain credentials; put them in Docker's config.json"
+                    .into(),
+            ));
         }
-        if host.is_empty() || !matches!(scheme, None | Some("http" | "https")) || rest.contains(['?', '#']) {
-            return Err(Error::Invalid(format!("invalid registry address {text:?}: expected [http[s]://]HOST[:PORT][/PATH]")));
+        if host.is_empty()
+            || !matches!(scheme, None | Some("http" | "https"))
+            || rest.contains(['?', '#'])
+        {
+            return Err(Error::Invalid(format!(
+                "invalid registry address {text:?}: expected [http[s]://]HOST[:PORT][/PATH]"
+            )));
         }
         let address = Self { scheme, host, path: path.trim_matches('/') };
         address.to_root("https", false)?;
@@ -170,10 +222,12 @@ impl<'a> Address<'a> {
     fn to_root(&self, scheme: &str, override_path: bool) -> Result<Url, Error> {
         // Docker Hub's name in references is not its address.
         let host = if self.host == DEFAULT_REGISTRY { "registry-1.docker.io" } else { self.host };
-        let mut path = if self.path.is_empty() { "/".to_owned() } else { format!("/{}/", self.path) };
+        let mut path =
+            if self.path.is_empty() { "/".to_owned() } else { format!("/{}/", self.path) };
         if !override_path && !path.ends_with("/v2/") {
             path.push_str("v2/");
         }
-        Url::parse(&format!("{scheme}://{host}{path}")).map_err(|error| Error::Invalid(format!("invalid registry host {host:?}: {error}")))
+        Url::parse(&format!("{scheme}://{host}{path}"))
+            .map_err(|error| Error::Invalid(format!("invalid registry host {host:?}: {error}")))
     }
 }

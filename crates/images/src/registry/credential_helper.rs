@@ -13,9 +13,10 @@ use tokio::{
 };
 
 use super::client::Credential;
-use crate::limits::{CREDENTIAL_HELPER_TIMEOUT, MAX_TOKEN_BYTES};
-use crate::oci::go_json;
-use crate::oci::reference::DEFAULT_REGISTRY;
+use crate::{
+    limits::{CREDENTIAL_HELPER_TIMEOUT, MAX_TOKEN_BYTES},
+    oci::{go_json, reference::DEFAULT_REGISTRY},
+};
 
 /// Why a helper returned no credentials. Pod authors see this, so it never quotes the output.
 #[derive(Debug, thiserror::Error)]
@@ -49,14 +50,17 @@ pub async fn get(program: &str, registry: &str) -> Result<Option<Credential>, He
         return Err(HelperError::Name);
     }
     // `docker login` stores Docker Hub under its legacy address.
-    let server = if registry == DEFAULT_REGISTRY { "https://index.docker.io/v1/" } else { registry };
-    let (status, stdout) =
-        tokio::time::timeout(CREDENTIAL_HELPER_TIMEOUT, run(program, server)).await.map_err(|_| HelperError::Timeout)??;
+    let server =
+        if registry == DEFAULT_REGISTRY { "https://index.docker.io/v1/" } else { registry };
+    let (status, stdout) = tokio::time::timeout(CREDENTIAL_HELPER_TIMEOUT, run(program, server))
+        .await
+        .map_err(|_| HelperError::Timeout)??;
     if !status.success() {
         let is_absent = stdout.trim_ascii() == b"credentials not found in native keychain";
         return if is_absent { Ok(None) } else { Err(HelperError::Failed(status)) };
     }
-    let HelperOutput { username, secret } = go_json::decode(&stdout, &["username", "secret"]).map_err(|_| HelperError::Output)?;
+    let HelperOutput { username, secret } =
+        go_json::decode(&stdout, &["username", "secret"]).map_err(|_| HelperError::Output)?;
     let username = if username == "<token>" { String::new() } else { username };
     Ok((!secret.is_empty()).then_some((username, secret)))
 }
@@ -65,7 +69,12 @@ async fn run(program: &str, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
     let mut command = Command::new(program);
     // System services have no HOME, and helpers look for their configuration there.
     command.envs(std::env::home_dir().map(|home| ("HOME", home)));
-    let mut child = command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut child = command
+        .arg("get")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         // A helper may exit without reading.
         let _ = stdin.write_all(server.as_bytes()).await;

@@ -15,11 +15,13 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use super::credential_helper;
-use crate::limits::MAX_CREDENTIALS;
-use crate::oci::go_json;
-use crate::oci::reference::canonical_registry;
+use crate::{
+    limits::MAX_CREDENTIALS,
+    oci::{go_json, reference::canonical_registry},
+};
 
-const FIELDS: &[&str] = &["auths", "credHelpers", "credsStore", "auth", "username", "password", "identitytoken"];
+const FIELDS: &[&str] =
+    &["auths", "credHelpers", "credsStore", "auth", "username", "password", "identitytoken"];
 
 #[derive(Deserialize, Default)]
 struct DockerConfig {
@@ -38,25 +40,35 @@ struct NodeConfig {
 
 impl NodeConfig {
     fn load() -> Result<Self, String> {
-        let directory = std::env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
+        let directory = std::env::var_os("DOCKER_CONFIG")
+            .filter(|directory| !directory.is_empty())
+            .map(PathBuf::from);
         // Not only `$HOME`: system services have none.
-        let Some(directory) = directory.or_else(|| std::env::home_dir().map(|home| home.join(".docker"))) else {
+        let Some(directory) =
+            directory.or_else(|| std::env::home_dir().map(|home| home.join(".docker")))
+        else {
             return Ok(Self::default());
         };
         let path = directory.join("config.json");
         match std::fs::read(&path) {
             // The decoder's message may quote a secret.
-            Ok(bytes) if !bytes.trim_ascii().is_empty() => {
-                go_json::decode(&bytes, FIELDS).map_err(|_| format!("{} is malformed", path.display()))
+            Ok(bytes) if !bytes.trim_ascii().is_empty() => go_json::decode(&bytes, FIELDS)
+                .map_err(|_| format!("{} is malformed", path.display())),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(format!("cannot read {}: {error}", path.display()))
             }
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(format!("cannot read {}: {error}", path.display())),
             _ => Ok(Self::default()),
         }
     }
 
-    /// Returns the helper program for `registry`. An empty `credHelpers` entry turns `credsStore` off.
+    /// Returns the helper program for `registry`. An empty `credHelpers` entry turns `credsStore`
+    /// off.
     fn find_helper(&self, registry: &str) -> Option<String> {
-        let name = self.cred_helpers.iter().find(|(key, _)| parse_key(key).0 == registry).map_or(&self.creds_store, |(_, name)| name);
+        let name = self
+            .cred_helpers
+            .iter()
+            .find(|(key, _)| parse_key(key).0 == registry)
+            .map_or(&self.creds_store, |(_, name)| name);
         (!name.is_empty()).then(|| format!("docker-credential-{name}"))
     }
 }
@@ -154,7 +166,8 @@ impl Keyring {
 
     fn add(&mut self, auths: BTreeMap<String, Auth>) {
         for (key, auth) in auths {
-            let refresh_token = (!auth.identitytoken.is_empty()).then(|| (String::new(), auth.identitytoken.clone()));
+            let refresh_token = (!auth.identitytoken.is_empty())
+                .then(|| (String::new(), auth.identitytoken.clone()));
             for (user, password) in auth.pair().into_iter().chain(refresh_token) {
                 let (host, path) = parse_key(&key);
                 self.entries.push(Entry { host, path, user, password });
@@ -165,7 +178,8 @@ impl Keyring {
     /// Returns up to [`MAX_CREDENTIALS`] distinct `(user, password)` pairs for an image, most
     /// specific first.
     pub fn candidates(&self, registry: &str, repository: &str) -> Vec<(String, String)> {
-        let mut found: Vec<&Entry> = self.entries.iter().filter(|entry| entry.matches(registry, repository)).collect();
+        let mut found: Vec<&Entry> =
+            self.entries.iter().filter(|entry| entry.matches(registry, repository)).collect();
         // The stable sort keeps document order for ties.
         found.sort_by_key(|entry| (entry.host.contains('*'), std::cmp::Reverse(entry.path.len())));
         let mut pairs = Vec::new();
@@ -198,19 +212,29 @@ impl Auth {
         }
         // Like upstream, tolerate line breaks and missing padding.
         let text: String = self.auth.split_ascii_whitespace().collect();
-        let decoded = base64::engine::general_purpose::STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
+        let decoded = base64::engine::general_purpose::STANDARD_NO_PAD
+            .decode(text.trim_end_matches('='))
+            .ok()?;
         let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
         let password = password.trim_end_matches('\0');
-        Some((user.to_string(), if password.is_empty() { self.identitytoken } else { password.to_string() }))
+        Some((
+            user.to_string(),
+            if password.is_empty() { self.identitytoken } else { password.to_string() },
+        ))
     }
 }
 
 impl Entry {
     fn matches(&self, registry: &str, repository: &str) -> bool {
         let path_matches = self.path.is_empty()
-            || repository.strip_prefix(self.path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        let (patterns, labels): (Vec<&str>, Vec<&str>) = (self.host.split('.').collect(), registry.split('.').collect());
-        path_matches && patterns.len() == labels.len() && patterns.iter().zip(labels).all(|(pattern, part)| label_matches(pattern, part))
+            || repository
+                .strip_prefix(self.path.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        let (patterns, labels): (Vec<&str>, Vec<&str>) =
+            (self.host.split('.').collect(), registry.split('.').collect());
+        path_matches
+            && patterns.len() == labels.len()
+            && patterns.iter().zip(labels).all(|(pattern, part)| label_matches(pattern, part))
     }
 }
 
@@ -220,7 +244,11 @@ fn label_matches(pattern: &str, text: &str) -> bool {
     let (between, last) = others.rsplit_once('*').unwrap_or(("", others));
     let inner = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
     // Taking the earliest match of each piece makes backtracking unnecessary.
-    inner.and_then(|inner| between.split('*').try_fold(inner, |rest, piece| Some(rest.split_once(piece)?.1))).is_some()
+    inner
+        .and_then(|inner| {
+            between.split('*').try_fold(inner, |rest, piece| Some(rest.split_once(piece)?.1))
+        })
+        .is_some()
 }
 
 /// Splits an `auths` key into host and path, dropping any scheme and API version.
@@ -228,8 +256,11 @@ fn parse_key(key: &str) -> (String, String) {
     let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
     let (host, path) = key.split_once('/').unwrap_or((key, ""));
     let path = path.trim_matches('/');
-    let strip_version = |version: &str| path.strip_prefix(version).filter(|rest| rest.is_empty() || rest.starts_with('/'));
-    let path = strip_version("v1").or_else(|| strip_version("v2")).unwrap_or(path).trim_matches('/');
+    let strip_version = |version: &str| {
+        path.strip_prefix(version).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let path =
+        strip_version("v1").or_else(|| strip_version("v2")).unwrap_or(path).trim_matches('/');
     // Docker Hub keeps its credentials under its old address.
     (canonical_registry(host).to_string(), path.to_string())
 }
@@ -274,7 +305,11 @@ mod tests {
             )
             .unwrap();
         let users = |registry: &str, repository: &str| -> Vec<String> {
-            keyring.candidates(registry, repository).into_iter().map(|(user, password)| format!("{user}/{password}")).collect()
+            keyring
+                .candidates(registry, repository)
+                .into_iter()
+                .map(|(user, password)| format!("{user}/{password}"))
+                .collect()
         };
         for (registry, repository, expected) in [
             ("docker.io", "library/perl", &["a/b"][..]),

@@ -30,7 +30,9 @@ impl RegistryError {
         struct Body {
             errors: Vec<Reason>,
         }
-        let reason = serde_json::from_slice::<Body>(body).ok().and_then(|body| body.errors.into_iter().next());
+        let reason = serde_json::from_slice::<Body>(body)
+            .ok()
+            .and_then(|body| body.errors.into_iter().next());
         RegistryError::Status { status, reason }
     }
 
@@ -40,7 +42,10 @@ impl RegistryError {
         match self {
             RegistryError::Request(_) => true,
             RegistryError::Status { status, .. } => {
-                *status == StatusCode::UNAUTHORIZED || status.is_server_error() || self.is_rate_limited() || self.is_overload()
+                *status == StatusCode::UNAUTHORIZED
+                    || status.is_server_error()
+                    || self.is_rate_limited()
+                    || self.is_overload()
             }
             RegistryError::Other(_) => false,
         }
@@ -48,12 +53,22 @@ impl RegistryError {
 
     /// Whether the registry is overloaded: the statuses that containerd retries.
     pub fn is_overload(&self) -> bool {
-        matches!(self, RegistryError::Status { status, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 503 | 504))
+        matches!(
+            self,
+            RegistryError::Status { status, .. } if matches!(
+                status.as_u16(),
+                408 | 429 | 500 | 503 | 504
+            )
+        )
     }
 
     /// Returns whether access was denied, so that other credentials may succeed.
     pub fn is_denied(&self) -> bool {
-        !self.is_rate_limited() && self.has_status_or_code(&[StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN], &["UNAUTHORIZED", "DENIED"])
+        !self.is_rate_limited()
+            && self.has_status_or_code(
+                &[StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN],
+                &["UNAUTHORIZED", "DENIED"],
+            )
     }
 
     fn is_rate_limited(&self) -> bool {
@@ -62,7 +77,8 @@ impl RegistryError {
 
     fn has_status_or_code(&self, statuses: &[StatusCode], codes: &[&str]) -> bool {
         let RegistryError::Status { status, reason } = self else { return false };
-        statuses.contains(status) || reason.as_ref().is_some_and(|reason| codes.contains(&reason.code.as_str()))
+        statuses.contains(status)
+            || reason.as_ref().is_some_and(|reason| codes.contains(&reason.code.as_str()))
     }
 
     /// Formats the error for users. Statuses include their standard reason phrase, which tools such
@@ -75,27 +91,46 @@ impl RegistryError {
         }
         match self {
             RegistryError::Request(error) if is_plain_http(error) => format!(
-                "the registry {registry} does not speak TLS; to allow plain HTTP, pass --insecure-registry {registry} or give it an \
-                 http:// address in hosts.toml"
+                "the registry {registry} does not speak TLS; \
+                 to allow plain HTTP, pass --insecure-registry {registry} or give it an http:// \
+                 address in hosts.toml"
             ),
             RegistryError::Request(error) if error.is_connect() => format!(
-                "the registry {registry} cannot be reached ({}); check the address, pass --insecure-registry if it serves only \
-                 plain HTTP, or import the image instead",
+                "the registry {registry} cannot be reached ({}); \
+                 check the address, pass --insecure-registry if it serves only plain HTTP, or \
+                 import the image instead",
                 format_error_chain(error)
             ),
-            RegistryError::Request(error) if error.is_timeout() => format!("the registry {registry} did not respond in time (timeout)"),
+            RegistryError::Request(error) if error.is_timeout() => {
+                format!("the registry {registry} did not respond in time (timeout)")
+            }
             RegistryError::Request(_) | RegistryError::Other(_) => format_error_chain(self),
             _ if self.is_denied() => {
                 format!(
-                    "not found in the registry {registry}, or access is denied: check the name, or log in with `docker login {registry}`"
+                    "not found in the registry {registry}, or access is denied: check the name, \
+                     or log in with `docker login {registry}`"
                 )
             }
-            _ if self.has_status_or_code(&[StatusCode::NOT_FOUND], &["MANIFEST_UNKNOWN", "NAME_UNKNOWN"]) => "not found in the registry".to_owned(),
+            _ if self.has_status_or_code(
+                &[StatusCode::NOT_FOUND],
+                &["MANIFEST_UNKNOWN", "NAME_UNKNOWN"],
+            ) =>
+            {
+                "not found in the registry".to_owned()
+            }
             RegistryError::Status { status, reason } => {
-                let detail = reason.as_ref().map(|reason| format!(": {}", reason.message)).unwrap_or_default();
+                let detail = reason
+                    .as_ref()
+                    .map(|reason| format!(": {}", reason.message))
+                    .unwrap_or_default();
                 match self.is_rate_limited() {
-                    true => format!("the registry {registry} is rate-limiting pulls ({}){detail}", StatusCode::TOO_MANY_REQUESTS),
-                    false => format!("the registry {registry} responded with status {status}{detail}"),
+                    true => format!(
+                        "the registry {registry} is rate-limiting pulls ({}){detail}",
+                        StatusCode::TOO_MANY_REQUESTS
+                    ),
+                    false => {
+                        format!("the registry {registry} responded with status {status}{detail}")
+                    }
                 }
             }
         }
@@ -108,18 +143,27 @@ fn explain_certificate_error(error: &reqwest::Error, registry: &str) -> Option<S
 
     let cause = format_error_chain(error);
     let advice = match find_tls_error(error)? {
-        rustls::Error::AlertReceived(Alert::BadCertificate | Alert::CertificateRequired | Alert::UnknownCA) => {
-            return Some(format!("the registry {registry} requires a valid client certificate ({cause}); set `client` in hosts.toml"));
+        rustls::Error::AlertReceived(
+            Alert::BadCertificate | Alert::CertificateRequired | Alert::UnknownCA,
+        ) => {
+            return Some(format!(
+                "the registry {registry} requires a valid client certificate ({cause}); \
+                 set `client` in hosts.toml"
+            ));
         }
         rustls::Error::InvalidCertificate(
-            Invalid::Expired | Invalid::ExpiredContext { .. } | Invalid::NotValidYet | Invalid::NotValidYetContext { .. },
+            Invalid::Expired
+            | Invalid::ExpiredContext { .. }
+            | Invalid::NotValidYet
+            | Invalid::NotValidYetContext { .. },
         ) => "renew it, or correct this host's clock".to_owned(),
-        rustls::Error::InvalidCertificate(Invalid::NotValidForName | Invalid::NotValidForNameContext { .. }) => {
-            "reissue it with this address in subjectAltName".to_owned()
-        }
+        rustls::Error::InvalidCertificate(
+            Invalid::NotValidForName | Invalid::NotValidForNameContext { .. },
+        ) => "reissue it with this address in subjectAltName".to_owned(),
         rustls::Error::InvalidCertificate(_) => format!(
-            "to trust a private CA or a self-signed certificate, set `ca` in the hosts.toml that lists this host; if there is none, save \
-             it as {registry}/ca.crt in the --hosts-dir directory or set SSL_CERT_FILE"
+            "to trust a private CA or a self-signed certificate, set `ca` in the hosts.toml that \
+             lists this host; if there is none, save it as {registry}/ca.crt in the --hosts-dir \
+             directory or set SSL_CERT_FILE"
         ),
         _ => return None,
     };
@@ -128,7 +172,10 @@ fn explain_certificate_error(error: &reqwest::Error, registry: &str) -> Option<S
 
 /// Whether the server responded to a TLS handshake with something other than TLS.
 pub fn is_plain_http(error: &reqwest::Error) -> bool {
-    matches!(find_tls_error(error), Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)))
+    matches!(
+        find_tls_error(error),
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))
+    )
 }
 
 fn find_tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {

@@ -9,13 +9,14 @@ use std::sync::{
 
 use tokio::sync::OnceCell;
 
-use super::client::Repository;
-use super::config::{Endpoint, Role};
-use super::credentials::Keyring;
-use super::hosts_file::Capability;
-use super::transport::Transport;
-use crate::Error;
-use crate::oci::reference::Reference;
+use super::{
+    client::Repository,
+    config::{Endpoint, Role},
+    credentials::Keyring,
+    hosts_file::Capability,
+    transport::Transport,
+};
+use crate::{Error, oci::reference::Reference};
 
 /// The endpoints of one pull.
 pub struct Failover<'a> {
@@ -42,29 +43,48 @@ struct Clients {
 }
 
 impl<'a> Failover<'a> {
-    pub fn new(reference: &'a Reference, pull_secrets: &'a Keyring, endpoints: Vec<Endpoint>) -> Self {
-        let to_source = |endpoint| Source { endpoint: Arc::new(endpoint), clients: OnceCell::new(), has_failed: AtomicBool::new(false) };
+    pub fn new(
+        reference: &'a Reference,
+        pull_secrets: &'a Keyring,
+        endpoints: Vec<Endpoint>,
+    ) -> Self {
+        let to_source = |endpoint| Source {
+            endpoint: Arc::new(endpoint),
+            clients: OnceCell::new(),
+            has_failed: AtomicBool::new(false),
+        };
         Self { reference, pull_secrets, sources: endpoints.into_iter().map(to_source).collect() }
     }
 
     /// Whether tags and content may have to come from different endpoints.
     pub fn has_split_capabilities(&self) -> bool {
-        self.sources.iter().any(|source| source.endpoint.can(Capability::Pull) != source.endpoint.can(Capability::Resolve))
+        self.sources.iter().any(|source| {
+            source.endpoint.can(Capability::Pull) != source.endpoint.can(Capability::Resolve)
+        })
     }
 
     /// Returns the first success of `request` among the endpoints with `capability`.
     ///
     /// # Errors
     /// The registry's own error, with those of its mirrors appended.
-    pub async fn run<T, F>(&self, capability: Capability, request: impl Fn(Arc<Repository>) -> F) -> Result<T, Error>
+    pub async fn run<T, F>(
+        &self,
+        capability: Capability,
+        request: impl Fn(Arc<Repository>) -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut sources: Vec<&Source> = self.sources.iter().filter(|source| source.endpoint.can(capability)).collect();
+        let mut sources: Vec<&Source> =
+            self.sources.iter().filter(|source| source.endpoint.can(capability)).collect();
         sources.sort_by_key(|source| source.has_failed.load(Relaxed));
         let mut failures = Vec::new();
         for source in sources {
-            let result = match source.clients.get_or_try_init(|| self.create_clients(&source.endpoint)).await {
+            let result = match source
+                .clients
+                .get_or_try_init(|| self.create_clients(&source.endpoint))
+                .await
+            {
                 Ok(clients) => clients.run(&request).await,
                 Err(error) => Err(self.to_pull_error(error.to_string())),
             };
@@ -72,7 +92,11 @@ impl<'a> Failover<'a> {
                 // Another endpoint does not help with a failing disk.
                 Ok(_) | Err(Error::Io { .. }) => return result,
                 Err(error) => {
-                    tracing::debug!(host = source.endpoint.host, %error, "a registry endpoint failed");
+                    tracing::debug!(
+                        host = source.endpoint.host,
+                        %error,
+                        "a registry endpoint failed"
+                    );
                     source.has_failed.store(true, Relaxed);
                     failures.push((&source.endpoint, error));
                 }
@@ -81,7 +105,9 @@ impl<'a> Failover<'a> {
         failures.sort_by_key(|(endpoint, _)| endpoint.role == Role::Server);
         let Some((_, mut last)) = failures.pop() else {
             let name = format!("{capability:?}").to_lowercase();
-            return Err(self.to_pull_error(format!("no host in the registry's hosts.toml has the capability {name:?}")));
+            return Err(self.to_pull_error(format!(
+                "no host in the registry's hosts.toml has the capability {name:?}"
+            )));
         };
         for (endpoint, error) in failures {
             let reason = match error {
@@ -115,8 +141,22 @@ impl<'a> Failover<'a> {
             }
         };
         // Anonymous access is tried too: expired credentials must not block public images.
-        let credentials = host_credentials.credentials.into_iter().map(Some).chain([None]).chain(inherited.into_iter().map(Some));
-        let repositories = credentials.map(|credential| Arc::new(Repository::new(endpoint.clone(), transport.clone(), repository, credential))).collect();
+        let credentials = host_credentials
+            .credentials
+            .into_iter()
+            .map(Some)
+            .chain([None])
+            .chain(inherited.into_iter().map(Some));
+        let repositories = credentials
+            .map(|credential| {
+                Arc::new(Repository::new(
+                    endpoint.clone(),
+                    transport.clone(),
+                    repository,
+                    credential,
+                ))
+            })
+            .collect();
         Ok(Clients { repositories, accepted: AtomicUsize::new(0), warning })
     }
 }
@@ -146,7 +186,9 @@ impl Clients {
 }
 
 fn append(error: &mut Error, note: &str) {
-    if let Error::Pull { message, .. } | Error::Denied { message, .. } | Error::Invalid(message) = error {
+    if let Error::Pull { message, .. } | Error::Denied { message, .. } | Error::Invalid(message) =
+        error
+    {
         message.push_str("; ");
         message.push_str(note);
     }

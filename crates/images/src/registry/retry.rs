@@ -1,8 +1,9 @@
 //! The retry policy for blob downloads. Only substantial progress resets the attempt count, so a
 //! registry that trickles data cannot cause endless retries.
 
-use crate::limits::{DOWNLOAD_RETRY_DELAY, DOWNLOAD_PROGRESS_BYTES, MAX_DOWNLOAD_ATTEMPTS};
 use std::time::Duration;
+
+use crate::limits::{DOWNLOAD_PROGRESS_BYTES, DOWNLOAD_RETRY_DELAY, MAX_DOWNLOAD_ATTEMPTS};
 
 /// The retry state of one blob download.
 #[derive(Debug, Default)]
@@ -22,7 +23,8 @@ impl DownloadRetries {
             return Some(DOWNLOAD_RETRY_DELAY);
         }
         self.stalled_attempts += 1;
-        (self.stalled_attempts < MAX_DOWNLOAD_ATTEMPTS).then(|| DOWNLOAD_RETRY_DELAY * 4_u32.pow(self.stalled_attempts - 1))
+        (self.stalled_attempts < MAX_DOWNLOAD_ATTEMPTS)
+            .then(|| DOWNLOAD_RETRY_DELAY * 4_u32.pow(self.stalled_attempts - 1))
     }
 }
 
@@ -46,7 +48,11 @@ mod tests {
             let mut retries = DownloadRetries::default();
             let actual: Vec<u128> = totals
                 .iter()
-                .map(|total| retries.next_delay(*total).map_or(0, |delay| delay.as_millis() / DOWNLOAD_RETRY_DELAY.as_millis()))
+                .map(|total| {
+                    retries
+                        .next_delay(*total)
+                        .map_or(0, |delay| delay.as_millis() / DOWNLOAD_RETRY_DELAY.as_millis())
+                })
                 .collect();
             assert_eq!(actual, delays, "{totals:?}");
         }

@@ -26,7 +26,11 @@ use x509_parser::{certificate::X509Certificate, x509::X509Version};
 use crate::Error;
 
 /// The distribution's CA bundle on Debian, Red Hat and SUSE systems.
-const SYSTEM_BUNDLES: [&str; 3] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+const SYSTEM_BUNDLES: [&str; 3] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+];
 
 /// The TLS settings of one registry endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,12 +50,25 @@ impl TlsSettings {
     /// If a file cannot be read or lacks the certificate or key that it should hold.
     pub fn load(&self) -> Result<ClientConfig, Error> {
         let provider = Arc::new(crypto::ring::default_provider());
-        let configured = self.ca_files.iter().map(|path| read_certificates(path)).collect::<Result<Vec<_>, _>>()?.concat();
-        let identities = self.client_files.iter().map(|(chain, key)| read_identity(chain, key, &provider)).collect::<Result<_, _>>()?;
+        let configured = self
+            .ca_files
+            .iter()
+            .map(|path| read_certificates(path))
+            .collect::<Result<Vec<_>, _>>()?
+            .concat();
+        let identities = self
+            .client_files
+            .iter()
+            .map(|(chain, key)| read_identity(chain, key, &provider))
+            .collect::<Result<_, _>>()?;
         let verifier: Arc<dyn ServerCertVerifier> = if self.skip_verify {
             Arc::new(NoVerifier(provider.signature_verification_algorithms))
         } else {
-            Arc::new(Verifier { configured, trusted: OnceLock::new(), algorithms: provider.signature_verification_algorithms })
+            Arc::new(Verifier {
+                configured,
+                trusted: OnceLock::new(),
+                algorithms: provider.signature_verification_algorithms,
+            })
         };
         Ok(ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -64,7 +81,8 @@ impl TlsSettings {
 
 /// Reads every certificate of a PEM bundle. Other sections, such as keys, are skipped.
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let pem = std::fs::read(path).map_err(|error| Error::io(format!("read {}", path.display()), error))?;
+    let pem = std::fs::read(path)
+        .map_err(|error| Error::io(format!("read {}", path.display()), error))?;
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<_, _>>()
         .map_err(|error| Error::Invalid(format!("{} is not valid PEM: {error}", path.display())))?;
@@ -74,8 +92,14 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error>
     Ok(certificates)
 }
 
-fn read_identity(chain: &Path, key: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Error> {
-    let invalid = |error: &dyn std::error::Error| Error::Invalid(format!("cannot load a private key from {}: {error}", key.display()));
+fn read_identity(
+    chain: &Path,
+    key: &Path,
+    provider: &CryptoProvider,
+) -> Result<Arc<CertifiedKey>, Error> {
+    let invalid = |error: &dyn std::error::Error| {
+        Error::Invalid(format!("cannot load a private key from {}: {error}", key.display()))
+    };
     let der = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(&error))?;
     let signer = provider.key_provider.load_private_key(der).map_err(|error| invalid(&error))?;
     // `CertifiedKey::from_der` rejects the X.509 v1 certificates of `openssl x509 -req`.
@@ -89,7 +113,12 @@ fn load_host_certificates() -> Vec<CertificateDer<'static>> {
     }
     // As in Go and OpenSSL, it takes both variables to replace the distribution's CAs.
     if std::env::var_os("SSL_CERT_FILE").is_some() != std::env::var_os("SSL_CERT_DIR").is_some() {
-        loaded.certs.extend(SYSTEM_BUNDLES.iter().find_map(|path| read_certificates(Path::new(path)).ok()).unwrap_or_default());
+        loaded.certs.extend(
+            SYSTEM_BUNDLES
+                .iter()
+                .find_map(|path| read_certificates(Path::new(path)).ok())
+                .unwrap_or_default(),
+        );
     }
     loaded.certs
 }
@@ -103,7 +132,10 @@ fn can_issue(certificate: &X509Certificate<'_>) -> bool {
     certificate.is_ca() || certificate.version() == X509Version::V1
 }
 
-fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+fn check_validity(
+    certificate: &X509Certificate<'_>,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     match certificate.validity() {
         validity if now < validity.not_before.timestamp() => Err(CertificateError::NotValidYet),
@@ -123,10 +155,13 @@ struct Verifier {
 impl Verifier {
     /// CAs with name constraints do not count, because only webpki evaluates those.
     fn is_issued_by(&self, leaf: &X509Certificate<'_>, ca: &X509Certificate<'_>) -> bool {
-        let (key, signature) = (&ca.public_key().subject_public_key.data, &leaf.signature_value.data);
+        let (key, signature) =
+            (&ca.public_key().subject_public_key.data, &leaf.signature_value.data);
         ca.subject().as_raw() == leaf.issuer().as_raw()
             && matches!(ca.name_constraints(), Ok(None))
-            && self.algorithms.all.iter().any(|algorithm| algorithm.verify_signature(key, leaf.tbs_certificate.as_ref(), signature).is_ok())
+            && self.algorithms.all.iter().any(|algorithm| {
+                algorithm.verify_signature(key, leaf.tbs_certificate.as_ref(), signature).is_ok()
+            })
     }
 }
 
@@ -139,9 +174,13 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let trusted = self.trusted.get_or_init(|| [self.configured.clone(), load_host_certificates()].concat());
-        let mut issuers =
-            trusted.iter().filter_map(|der| Some((der, parse(der)?))).filter(|(_, ca)| can_issue(ca) && check_validity(ca, now).is_ok());
+        let trusted = self
+            .trusted
+            .get_or_init(|| [self.configured.clone(), load_host_certificates()].concat());
+        let mut issuers = trusted
+            .iter()
+            .filter_map(|der| Some((der, parse(der)?)))
+            .filter(|(_, ca)| can_issue(ca) && check_validity(ca, now).is_ok());
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let leaf = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
         let is_pinned = trusted.iter().any(|der| der.as_ref() == end_entity.as_ref());
@@ -157,17 +196,33 @@ impl ServerCertVerifier for Verifier {
         } else {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(issuers.map(|(der, _)| der.clone()));
-            verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)?;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
         }
         verify_server_name(&parsed, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, message: &[u8], certificate: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> SignatureResult {
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> SignatureResult {
         crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
-    fn verify_tls13_signature(&self, message: &[u8], certificate: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> SignatureResult {
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> SignatureResult {
         crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
@@ -195,16 +250,30 @@ impl ServerCertVerifier for NoVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> SignatureResult {
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> SignatureResult {
         Ok(HandshakeSignatureValid::assertion())
     }
 
-    fn verify_tls13_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> SignatureResult {
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> SignatureResult {
         Ok(HandshakeSignatureValid::assertion())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes().into_iter().chain([SignatureScheme::ECDSA_NISTP521_SHA512]).collect()
+        self.0
+            .supported_schemes()
+            .into_iter()
+            .chain([SignatureScheme::ECDSA_NISTP521_SHA512])
+            .collect()
     }
 }
 
@@ -214,8 +283,11 @@ struct ClientIdentities(Vec<Arc<CertifiedKey>>);
 
 impl ResolvesClientCert for ClientIdentities {
     fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        let is_accepted = |der: &CertificateDer<'_>| parse(der).is_some_and(|certificate| issuers.contains(&certificate.issuer().as_raw()));
-        let mut usable = self.0.iter().filter(|identity| identity.key.choose_scheme(schemes).is_some());
+        let is_accepted = |der: &CertificateDer<'_>| {
+            parse(der).is_some_and(|certificate| issuers.contains(&certificate.issuer().as_raw()))
+        };
+        let mut usable =
+            self.0.iter().filter(|identity| identity.key.choose_scheme(schemes).is_some());
         usable.find(|identity| issuers.is_empty() || identity.cert.iter().any(is_accepted)).cloned()
     }
 

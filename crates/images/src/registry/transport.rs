@@ -5,12 +5,12 @@ use std::sync::OnceLock;
 use piecework_telemetry::format_error_chain;
 use reqwest::{Client, ClientBuilder, Request, Response, StatusCode, Url, redirect::Policy};
 
-use super::config::Endpoint;
-use super::error::is_plain_http;
-use super::tls::TlsSettings;
-use crate::Error;
-use crate::limits::{CONNECT_TIMEOUT, READ_TIMEOUT};
-use crate::oci::reference::is_loopback;
+use super::{config::Endpoint, error::is_plain_http, tls::TlsSettings};
+use crate::{
+    Error,
+    limits::{CONNECT_TIMEOUT, READ_TIMEOUT},
+    oci::reference::is_loopback,
+};
 
 /// Sends single requests; redirects and authentication are the caller's job.
 pub struct Transport {
@@ -35,14 +35,24 @@ impl Transport {
                 .redirect(Policy::none())
                 .user_agent(concat!("piecework/", env!("CARGO_PKG_VERSION")))
                 .build()
-                .map_err(|error| Error::Invalid(format!("cannot create an HTTP client: {}", format_error_chain(&error))))
+                .map_err(|error| {
+                    Error::Invalid(format!(
+                        "cannot create an HTTP client: {}",
+                        format_error_chain(&error)
+                    ))
+                })
         };
         let tls = &endpoint.settings.tls;
         // Where plain HTTP is the first choice, verification would protect nothing.
-        let loopback_tls = TlsSettings { skip_verify: tls.skip_verify || endpoint.root.scheme() == "http", ..tls.clone() };
+        let loopback_tls = TlsSettings {
+            skip_verify: tls.skip_verify || endpoint.root.scheme() == "http",
+            ..tls.clone()
+        };
         Ok(Self {
             client: build(Client::builder(), tls)?,
-            loopback_client: is_loopback(&endpoint.host).then(|| build(Client::builder().no_proxy(), &loopback_tls)).transpose()?,
+            loopback_client: is_loopback(&endpoint.host)
+                .then(|| build(Client::builder().no_proxy(), &loopback_tls))
+                .transpose()?,
             root: endpoint.root.clone(),
             fallback_root: endpoint.fallback_root.clone(),
             detected_root: OnceLock::new(),
@@ -51,7 +61,10 @@ impl Transport {
 
     /// Returns the client that reaches `url`.
     pub fn client(&self, url: &Url) -> &Client {
-        self.loopback_client.as_ref().filter(|_| url.host_str().is_some_and(is_loopback)).unwrap_or(&self.client)
+        self.loopback_client
+            .as_ref()
+            .filter(|_| url.host_str().is_some_and(is_loopback))
+            .unwrap_or(&self.client)
     }
 
     /// Returns the API root. A host that may use either scheme is probed, without credentials.
@@ -67,10 +80,12 @@ impl Transport {
         let is_http = self.root.scheme() == "http";
         let root = match self.probe(&self.root).await {
             // TLS servers respond to plain HTTP with 400.
-            Ok(response) if is_http && response.status() == StatusCode::BAD_REQUEST => match self.probe(fallback).await {
-                Err(error) if is_plain_http(&error) => &self.root,
-                _ => fallback,
-            },
+            Ok(response) if is_http && response.status() == StatusCode::BAD_REQUEST => {
+                match self.probe(fallback).await {
+                    Err(error) if is_plain_http(&error) => &self.root,
+                    _ => fallback,
+                }
+            }
             Ok(_) => &self.root,
             Err(error) if error.is_timeout() && is_http => return Err(error),
             Err(error) if is_plain_http(&error) => fallback,

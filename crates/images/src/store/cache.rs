@@ -9,8 +9,7 @@ use std::{
 };
 
 use super::content::Stamp;
-use crate::Image;
-use crate::limits::MAX_CACHED_IMAGES;
+use crate::{Image, limits::MAX_CACHED_IMAGES};
 
 /// A shared cache of verified images.
 #[derive(Debug, Clone, Default)]
@@ -26,7 +25,9 @@ impl ImageCache {
     /// Returns the cached image if the index is still at `stamp`.
     pub fn get(&self, stamp: Option<Stamp>, reference: &str) -> Option<Image> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        (stamp.is_some() && entries.stamp == stamp).then(|| entries.images.get(reference).cloned()).flatten()
+        (stamp.is_some() && entries.stamp == stamp)
+            .then(|| entries.images.get(reference).cloned())
+            .flatten()
     }
 
     /// Caches an image. Take `stamp` before reading the image, so that a concurrent change

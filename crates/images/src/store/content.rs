@@ -6,21 +6,29 @@
 //! Lock order: `content.lock` (shared while adding, exclusive for garbage collection), then
 //! `index.lock` (exclusive, held briefly).
 
-use crate::layers::compression::decompress;
-use crate::layers::unpack::{Purpose, unpack};
-use crate::limits::{self, UnpackLimits};
-use crate::oci::digest;
-use crate::oci::document::{Configuration, Document, Manifest, parse_configuration, parse_document};
-use crate::oci::reference::Reference;
-use crate::{Error, Image};
-use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::{
+    Error, Image,
+    layers::{
+        compression::decompress,
+        unpack::{Purpose, unpack},
+    },
+    limits::{self, UnpackLimits},
+    oci::{
+        digest,
+        document::{Configuration, Document, Manifest, parse_configuration, parse_document},
+        reference::Reference,
+    },
 };
 
 /// `references.json`.
@@ -35,7 +43,8 @@ pub struct ReferenceIndex {
 pub struct ReferenceEntry {
     /// Digest of this platform's manifest.
     pub manifest: String,
-    /// Digest that the reference had in its registry or layout: of an index, or the same as `manifest`.
+    /// Digest that the reference had in its registry or layout: of an index, or the same as
+    /// `manifest`.
     pub digest: String,
     /// True if pulled from a registry, false if imported.
     #[serde(default)]
@@ -111,7 +120,9 @@ const LAYER_FILES: &str = "fs";
 /// Returns the hex part of a digest, validating it because it is used as a path.
 fn hex_of(digest: &str) -> Result<&str, Error> {
     // All algorithms share one directory; their digests differ in length.
-    digest::parse(digest).map(|_| digest::strip_algorithm(digest)).ok_or_else(|| Error::Invalid(format!("{digest:?} is not a digest")))
+    digest::parse(digest)
+        .map(|_| digest::strip_algorithm(digest))
+        .ok_or_else(|| Error::Invalid(format!("{digest:?} is not a digest")))
 }
 
 /// Returns whether content is missing or corrupt. Other I/O errors may be transient.
@@ -121,7 +132,9 @@ pub fn is_corruption(error: &Error) -> bool {
 
 /// Makes the directory's entries durable.
 fn sync_directory(path: &Path) -> Result<(), Error> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(|e| Error::io(format!("flush {}", path.display()), e))
+    File::open(path)
+        .and_then(|directory| directory.sync_all())
+        .map_err(|e| Error::io(format!("flush {}", path.display()), e))
 }
 
 impl Content {
@@ -150,10 +163,17 @@ impl Content {
         let lock = content.lock_file("content.lock")?;
         if lock.0.try_lock().is_ok() {
             let temporary = root.join("tmp");
-            for entry in fs::read_dir(&temporary).map_err(|e| Error::io(format!("read {}", temporary.display()), e))?.flatten() {
+            for entry in fs::read_dir(&temporary)
+                .map_err(|e| Error::io(format!("read {}", temporary.display()), e))?
+                .flatten()
+            {
                 let removed = piecework_fs::remove_tree(&entry.path());
                 if let Err(error) = removed {
-                    tracing::warn!(path = %entry.path().display(), %error, "failed to remove a stale temporary file");
+                    tracing::warn!(
+                        path = %entry.path().display(),
+                        %error,
+                        "failed to remove a stale temporary file"
+                    );
                 }
             }
         }
@@ -209,7 +229,8 @@ impl Content {
     ///
     /// Fails if `tmp/` is not writable.
     pub fn temporary_file(&self) -> Result<tempfile::NamedTempFile, Error> {
-        tempfile::NamedTempFile::new_in(self.root.join("tmp")).map_err(|e| Error::io("create a temporary file", e))
+        tempfile::NamedTempFile::new_in(self.root.join("tmp"))
+            .map_err(|e| Error::io("create a temporary file", e))
     }
 
     /// Creates a temporary directory on the store's filesystem.
@@ -218,7 +239,8 @@ impl Content {
     ///
     /// Fails if `tmp/` is not writable.
     pub fn temporary_directory(&self) -> Result<StagingDir, Error> {
-        let directory = tempfile::TempDir::new_in(self.root.join("tmp")).map_err(|e| Error::io("create a temporary directory", e))?;
+        let directory = tempfile::TempDir::new_in(self.root.join("tmp"))
+            .map_err(|e| Error::io("create a temporary directory", e))?;
         Ok(StagingDir(directory.keep()))
     }
 
@@ -227,7 +249,11 @@ impl Content {
     /// # Errors
     ///
     /// Fails on an I/O error, or if the blob is too large or differs from `expected`.
-    pub fn add_blob(&self, source: &mut dyn Read, expected: Option<(&str, u64)>) -> Result<(String, u64), Error> {
+    pub fn add_blob(
+        &self,
+        source: &mut dyn Read,
+        expected: Option<(&str, u64)>,
+    ) -> Result<(String, u64), Error> {
         if let Some((digest, size)) = expected
             && self.has_blob(digest, size)?
         {
@@ -245,7 +271,9 @@ impl Content {
             }
             total += count as u64;
             if total > allowed {
-                return Err(Error::Invalid(format!("a blob exceeds its allowed size of {allowed} bytes")));
+                return Err(Error::Invalid(format!(
+                    "a blob exceeds its allowed size of {allowed} bytes"
+                )));
             }
             digest.update(&buffer[..count]);
             file.write_all(&buffer[..count]).map_err(|e| Error::io("write a blob", e))?;
@@ -255,7 +283,8 @@ impl Content {
             && (actual != expected || total != size)
         {
             return Err(Error::Invalid(format!(
-                "digest mismatch: a blob should be {expected} ({size} bytes) and is {actual} ({total} bytes)"
+                "digest mismatch: a blob should be {expected} ({size} bytes) and is {actual} \
+                 ({total} bytes)"
             )));
         }
         self.commit_blob(file, &actual)?;
@@ -270,7 +299,9 @@ impl Content {
     /// Fails if the sync or rename fails.
     pub fn commit_blob(&self, file: tempfile::NamedTempFile, digest: &str) -> Result<(), Error> {
         file.as_file().sync_data().map_err(|e| Error::io("write a blob", e))?;
-        file.persist(self.blob_path(digest)?).map(drop).map_err(|e| Error::io("store a blob", e.error))
+        file.persist(self.blob_path(digest)?)
+            .map(drop)
+            .map_err(|e| Error::io("store a blob", e.error))
     }
 
     /// Reads a small blob and verifies its digest.
@@ -282,7 +313,11 @@ impl Content {
         let path = self.blob_path(digest)?;
         let context = || format!("read {}", path.display());
         let mut bytes = Vec::new();
-        File::open(&path).map_err(|e| Error::io(context(), e))?.take(limit + 1).read_to_end(&mut bytes).map_err(|e| Error::io(context(), e))?;
+        File::open(&path)
+            .map_err(|e| Error::io(context(), e))?
+            .take(limit + 1)
+            .read_to_end(&mut bytes)
+            .map_err(|e| Error::io(context(), e))?;
         if bytes.len() as u64 > limit {
             return Err(Error::Invalid(format!("the blob {digest} has more than {limit} bytes")));
         }
@@ -290,7 +325,10 @@ impl Content {
         if actual != digest {
             // Otherwise the next pull would reuse it, since its size matches.
             let _ = fs::remove_file(&path);
-            return Err(Error::Invalid(format!("digest mismatch: the blob {digest} in the store is {actual}; pull or import the image again")));
+            return Err(Error::Invalid(format!(
+                "digest mismatch: the blob {digest} in the store is {actual}; \
+                 pull or import the image again"
+            )));
         }
         Ok(bytes)
     }
@@ -305,7 +343,10 @@ impl Content {
         let (mut chain, mut candidates) = (Sha256::new(), Vec::new());
         for diff_id in diff_ids {
             chain.update(diff_id);
-            candidates.push([layers.join(hex::encode(chain.clone().finalize())), layers.join(hex_of(diff_id)?)]);
+            candidates.push([
+                layers.join(hex::encode(chain.clone().finalize())),
+                layers.join(hex_of(diff_id)?),
+            ]);
         }
         Ok(candidates)
     }
@@ -316,11 +357,15 @@ impl Content {
     ///
     /// Fails if either is missing or invalid, or if `digest` names an index.
     pub fn manifest(&self, digest: &str) -> Result<(Manifest, Configuration), Error> {
-        let Document::Manifest(manifest) = parse_document(&self.read_blob(digest, limits::MAX_MANIFEST_BYTES)?)? else {
+        let Document::Manifest(manifest) =
+            parse_document(&self.read_blob(digest, limits::MAX_MANIFEST_BYTES)?)?
+        else {
             return Err(Error::Invalid(format!("{digest} is an index, not a manifest")));
         };
-        let configuration =
-            parse_configuration(&self.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?, manifest.layers.len())?;
+        let configuration = parse_configuration(
+            &self.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?,
+            manifest.layers.len(),
+        )?;
         Ok((*manifest, configuration))
     }
 
@@ -343,15 +388,26 @@ impl Content {
         let mut staged: Vec<(StagingDir, PathBuf)> = Vec::new();
         // The directories of the layers so far, lowest first.
         let mut lower: Vec<PathBuf> = Vec::new();
-        for ((layer, diff_id), candidates) in manifest.layers.iter().zip(diff_ids).zip(self.layer_paths(diff_ids)?) {
-            let new = staged.iter().find(|(_, target)| candidates.contains(target)).map(|(directory, _)| directory.path());
-            let old = || candidates.iter().map(PathBuf::as_path).find(|candidate| candidate.join(LAYER_FILES).is_dir());
+        for ((layer, diff_id), candidates) in
+            manifest.layers.iter().zip(diff_ids).zip(self.layer_paths(diff_ids)?)
+        {
+            let new = staged
+                .iter()
+                .find(|(_, target)| candidates.contains(target))
+                .map(|(directory, _)| directory.path());
+            let old = || {
+                candidates
+                    .iter()
+                    .map(PathBuf::as_path)
+                    .find(|candidate| candidate.join(LAYER_FILES).is_dir())
+            };
             let existing = new.or_else(old).map(|candidate| candidate.join(LAYER_FILES));
             let files = match existing {
                 Some(files) => files,
                 None => {
                     let staging = self.temporary_directory()?;
-                    let depends_on_lower = self.unpack_into(staging.path(), &layer.digest, diff_id, &lower)?;
+                    let depends_on_lower =
+                        self.unpack_into(staging.path(), &layer.digest, diff_id, &lower)?;
                     let files = staging.path().join(LAYER_FILES);
                     let [by_chain, by_diff_id] = candidates;
                     staged.push((staging, if depends_on_lower { by_chain } else { by_diff_id }));
@@ -362,21 +418,29 @@ impl Content {
         }
         // Sync all layers before publishing them. Use the lock file, since syncfs reliably reports
         // only errors that occur after the descriptor was opened.
-        rustix::fs::syncfs(&guard.lock.0).map_err(|e| Error::io(format!("flush {}", self.root.display()), e.into()))?;
+        rustix::fs::syncfs(&guard.lock.0)
+            .map_err(|e| Error::io(format!("flush {}", self.root.display()), e.into()))?;
         for (directory, target) in staged {
             match fs::rename(directory.path(), &target) {
                 Ok(()) => directory.disarm(),
                 // A concurrent pull or import unpacked the same layer.
                 Err(_) if target.exists() => {}
-                Err(e) => return Err(Error::io(format!("store the layer {}", target.display()), e)),
+                Err(e) => {
+                    return Err(Error::io(format!("store the layer {}", target.display()), e));
+                }
             }
         }
         sync_directory(&self.root.join("layers"))?;
         self.update_references(|index| {
             for reference in references {
-                index
-                    .references
-                    .insert(reference.clone(), ReferenceEntry { manifest: manifest_digest.to_string(), digest: digest.to_string(), pulled });
+                index.references.insert(
+                    reference.clone(),
+                    ReferenceEntry {
+                        manifest: manifest_digest.to_string(),
+                        digest: digest.to_string(),
+                        pulled,
+                    },
+                );
             }
             true
         })?;
@@ -386,23 +450,39 @@ impl Content {
     }
 
     /// Returns whether the unpacked layer depends on `lower`.
-    fn unpack_into(&self, staging: &Path, digest: &str, diff_id: &str, lower: &[PathBuf]) -> Result<bool, Error> {
+    fn unpack_into(
+        &self,
+        staging: &Path,
+        digest: &str,
+        diff_id: &str,
+        lower: &[PathBuf],
+    ) -> Result<bool, Error> {
         let fs_directory = staging.join(LAYER_FILES);
-        fs::DirBuilder::new().mode(0o755).create(&fs_directory).map_err(|e| Error::io(format!("create {}", fs_directory.display()), e))?;
+        fs::DirBuilder::new()
+            .mode(0o755)
+            .create(&fs_directory)
+            .map_err(|e| Error::io(format!("create {}", fs_directory.display()), e))?;
         let path = self.blob_path(digest)?;
-        let blob = File::open(&path).map_err(|e| Error::io(format!("open {}", path.display()), e))?;
-        let plain = decompress(blob).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
+        let blob =
+            File::open(&path).map_err(|e| Error::io(format!("open {}", path.display()), e))?;
+        let plain =
+            decompress(blob).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
         let unpacked = unpack(plain, &fs_directory, Purpose::Layer, lower, self.limits)?;
         if unpacked.digest != diff_id {
             // A torn blob must not be found again by the next attempt.
             let _ = fs::remove_file(&path);
             return Err(Error::Invalid(format!(
-                "digest mismatch: the layer {digest} unpacks to {} but the image configuration expects {diff_id}",
+                "digest mismatch: the layer {digest} unpacks to {} but the image configuration \
+                 expects {diff_id}",
                 unpacked.digest
             )));
         }
         if unpacked.skipped_devices > 0 {
-            tracing::debug!(layer = digest, count = unpacked.skipped_devices, "skipped device nodes in layer");
+            tracing::debug!(
+                layer = digest,
+                count = unpacked.skipped_devices,
+                "skipped device nodes in layer"
+            );
         }
         Ok(unpacked.depends_on_lower)
     }
@@ -411,7 +491,12 @@ impl Content {
     pub fn stamp(&self) -> Option<Stamp> {
         // Every update replaces the file, so the inode alone is almost sufficient.
         let meta = fs::metadata(self.root.join(REFERENCES)).ok()?;
-        Some(Stamp { inode: meta.ino(), seconds: meta.mtime(), nanoseconds: meta.mtime_nsec(), bytes: meta.len() })
+        Some(Stamp {
+            inode: meta.ino(),
+            seconds: meta.mtime(),
+            nanoseconds: meta.mtime_nsec(),
+            bytes: meta.len(),
+        })
     }
 
     /// Reads the reference index. A missing file is an empty index.
@@ -422,7 +507,8 @@ impl Content {
     pub fn references(&self) -> Result<ReferenceIndex, Error> {
         let path = self.root.join(REFERENCES);
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| Error::Invalid(format!("{} is corrupt: {e}", path.display()))),
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .map_err(|e| Error::Invalid(format!("{} is corrupt: {e}", path.display()))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(ReferenceIndex::default()),
             Err(e) => Err(Error::io(format!("read {}", path.display()), e)),
         }
@@ -433,7 +519,10 @@ impl Content {
     /// # Errors
     ///
     /// Fails if the index cannot be locked, read or written.
-    pub fn update_references(&self, change: impl FnOnce(&mut ReferenceIndex) -> bool) -> Result<(), Error> {
+    pub fn update_references(
+        &self,
+        change: impl FnOnce(&mut ReferenceIndex) -> bool,
+    ) -> Result<(), Error> {
         let lock = self.lock_file("index.lock")?;
         lock.0.lock().map_err(|e| Error::io("lock the image index", e))?;
         let mut index = self.references()?;
@@ -441,9 +530,11 @@ impl Content {
             return Ok(());
         }
         let mut file = self.temporary_file()?;
-        serde_json::to_writer_pretty(&mut file, &index).map_err(|e| Error::io("write the image index", e.into()))?;
+        serde_json::to_writer_pretty(&mut file, &index)
+            .map_err(|e| Error::io("write the image index", e.into()))?;
         file.as_file().sync_all().map_err(|e| Error::io("write the image index", e))?;
-        file.persist(self.root.join(REFERENCES)).map_err(|e| Error::io("write the image index", e.error))?;
+        file.persist(self.root.join(REFERENCES))
+            .map_err(|e| Error::io("write the image index", e.error))?;
         sync_directory(&self.root)
     }
 
@@ -455,30 +546,53 @@ impl Content {
     pub fn image(&self, manifest_digest: &str, index: &ReferenceIndex) -> Result<Image, Error> {
         let (manifest, configuration) = self.manifest(manifest_digest)?;
         let mut layers: Vec<PathBuf> = Vec::new();
-        for (diff_id, candidates) in configuration.rootfs.diff_ids.iter().zip(self.layer_paths(&configuration.rootfs.diff_ids)?) {
-            let files = candidates.into_iter().map(|candidate| candidate.join(LAYER_FILES)).find(|files| files.is_dir());
-            let files = files.ok_or_else(|| Error::Invalid(format!("the layer {diff_id} is missing; import or pull the image again")))?;
+        for (diff_id, candidates) in configuration
+            .rootfs
+            .diff_ids
+            .iter()
+            .zip(self.layer_paths(&configuration.rootfs.diff_ids)?)
+        {
+            let files = candidates
+                .into_iter()
+                .map(|candidate| candidate.join(LAYER_FILES))
+                .find(|files| files.is_dir());
+            let files = files.ok_or_else(|| {
+                Error::Invalid(format!(
+                    "the layer {diff_id} is missing; import or pull the image again"
+                ))
+            })?;
             // No-op build steps repeat layers, and overlayfs rejects duplicates. Keep the topmost
             // copy, which shadows the others.
             layers.retain(|lower| *lower != files);
             layers.push(files);
         }
-        let target = || index.references.iter().filter(|(_, target)| target.manifest == manifest_digest);
+        let target =
+            || index.references.iter().filter(|(_, target)| target.manifest == manifest_digest);
         let references = target().map(|(name, _)| name.clone()).collect();
         let digests = target().filter(|(_, target)| target.pulled).filter_map(|(name, target)| {
             let reference = Reference::parse(name).ok()?;
             Some(format!("{}@{}", reference.name(), target.digest))
         });
         let digests = digests.collect::<BTreeSet<String>>().into_iter().collect();
-        let size_bytes = manifest.layers.iter().map(|l| l.size).fold(manifest.config.size, u64::saturating_add);
+        let size_bytes =
+            manifest.layers.iter().map(|l| l.size).fold(manifest.config.size, u64::saturating_add);
         let pulled = target().all(|(_, target)| target.pulled);
-        Ok(Image { id: manifest.config.digest, references, digests, size_bytes, layers, config: configuration.image_config(), pulled })
+        Ok(Image {
+            id: manifest.config.digest,
+            references,
+            digests,
+            size_bytes,
+            layers,
+            config: configuration.image_config(),
+            pulled,
+        })
     }
 
     /// Frees disk space without allocating any, by deleting layer blobs. The image only needs its
     /// unpacked layers.
     pub fn remove_packed_layers(&self, manifest: &str) {
-        let layers = self.manifest(manifest).map(|(manifest, _)| manifest.layers).unwrap_or_default();
+        let layers =
+            self.manifest(manifest).map(|(manifest, _)| manifest.layers).unwrap_or_default();
         for path in layers.iter().filter_map(|layer| self.blob_path(&layer.digest).ok()) {
             let _ = fs::remove_file(path);
         }
@@ -539,22 +653,36 @@ impl Content {
                 blobs.insert(hex_of(&layer.digest)?.to_string());
             }
             for candidate in self.layer_paths(&configuration.rootfs.diff_ids)?.iter().flatten() {
-                layers.extend(candidate.file_name().map(|name| name.to_string_lossy().into_owned()));
+                layers
+                    .extend(candidate.file_name().map(|name| name.to_string_lossy().into_owned()));
             }
         }
         for (directory, keep) in [("blobs/sha256", &blobs), ("layers", &layers)] {
             let directory = self.root.join(directory);
-            for entry in fs::read_dir(&directory).map_err(|e| Error::io(format!("read {}", directory.display()), e))? {
-                let entry = entry.map_err(|e| Error::io(format!("read {}", directory.display()), e))?;
+            for entry in fs::read_dir(&directory)
+                .map_err(|e| Error::io(format!("read {}", directory.display()), e))?
+            {
+                let entry =
+                    entry.map_err(|e| Error::io(format!("read {}", directory.display()), e))?;
                 if keep.contains(entry.file_name().to_string_lossy().as_ref()) {
                     continue;
                 }
                 // The shim locks the layers of running containers. Blobs and stray files have no
                 // lock.
-                let layer = match File::open(entry.path().join(LAYER_FILES)) {
-                    Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => None,
-                    opened => Some(opened.map_err(|e| Error::io(format!("open {}", entry.path().display()), e))?),
-                };
+                let layer =
+                    match File::open(entry.path().join(LAYER_FILES)) {
+                        Err(error)
+                            if matches!(
+                                error.kind(),
+                                std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory
+                            ) =>
+                        {
+                            None
+                        }
+                        opened => Some(opened.map_err(|e| {
+                            Error::io(format!("open {}", entry.path().display()), e)
+                        })?),
+                    };
                 if layer.as_ref().is_some_and(|layer| layer.try_lock().is_err()) {
                     continue;
                 }
@@ -562,11 +690,13 @@ impl Content {
                 // nothing, since the disk may be full.
                 let trash = self.root.join("tmp").join(entry.file_name());
                 let _ = piecework_fs::remove_tree(&trash);
-                fs::rename(entry.path(), &trash).map_err(|e| Error::io(format!("remove {}", entry.path().display()), e))?;
+                fs::rename(entry.path(), &trash)
+                    .map_err(|e| Error::io(format!("remove {}", entry.path().display()), e))?;
                 if layer.is_some() {
                     sync_directory(&directory)?;
                 }
-                piecework_fs::remove_tree(&trash).map_err(|e| Error::io("remove unreferenced content", e))?;
+                piecework_fs::remove_tree(&trash)
+                    .map_err(|e| Error::io("remove unreferenced content", e))?;
                 removed += 1;
             }
         }

@@ -2,20 +2,31 @@
 //!
 //! Every path that an archive names is resolved beneath its root.
 
-use super::content::{AddGuard, Content};
-use super::layout::{self, EntryName, LayoutImage, open_blob, open_file, read_blob, read_limited};
-use crate::layers::compression::decompress;
-use crate::layers::confined_dir::{ConfinedDir, path_error};
-use crate::layers::unpack::{Purpose, unpack};
-use crate::limits::{self, UnpackLimits};
-use crate::oci::document::{
-    Descriptor, DockerImage, Document, Index, MEDIA_CONFIG, MEDIA_LAYER_TAR, MEDIA_MANIFEST, Manifest, parse_configuration, parse_document,
-};
-use crate::oci::go_json;
-use crate::oci::reference::Reference;
-use crate::{Error, Image};
-use rustix::io::Errno;
 use std::{collections::BTreeSet, fs::File, path::Path};
+
+use rustix::io::Errno;
+
+use super::{
+    content::{AddGuard, Content},
+    layout::{self, EntryName, LayoutImage, open_blob, open_file, read_blob, read_limited},
+};
+use crate::{
+    Error, Image,
+    layers::{
+        compression::decompress,
+        confined_dir::{ConfinedDir, path_error},
+        unpack::{Purpose, unpack},
+    },
+    limits::{self, UnpackLimits},
+    oci::{
+        document::{
+            Descriptor, DockerImage, Document, Index, MEDIA_CONFIG, MEDIA_LAYER_TAR,
+            MEDIA_MANIFEST, Manifest, parse_configuration, parse_document,
+        },
+        go_json,
+        reference::Reference,
+    },
+};
 
 /// How imported images are named.
 #[derive(Debug, Clone)]
@@ -33,17 +44,25 @@ pub enum Naming {
 /// # Errors
 ///
 /// Fails if the archive is unreadable or invalid, or an image cannot be named.
-pub fn import(content: &Content, path: &Path, naming: &Naming, limits: UnpackLimits) -> Result<Vec<Image>, Error> {
+pub fn import(
+    content: &Content,
+    path: &Path,
+    naming: &Naming,
+    limits: UnpackLimits,
+) -> Result<Vec<Image>, Error> {
     match naming {
         Naming::FromArchive => {}
         Naming::Reference(name) => drop(Reference::parse(name)?),
         Naming::BaseName(name) => drop(Reference::parse(&format!("{name}:TAG"))?),
     }
     let failed = |error| Error::io(format!("open {}", path.display()), error);
-    let file = if path == Path::new("-") { duplicate_stdin() } else { File::open(path) }.map_err(failed)?;
+    let file = if path == Path::new("-") { duplicate_stdin() } else { File::open(path) }
+        .map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
     let guard = content.lock_for_adding()?;
-    let import_directory = |directory: &Path| Importer { content, guard: &guard, root: ConfinedDir::open(directory)?, path, naming }.run();
+    let import_directory = |directory: &Path| {
+        Importer { content, guard: &guard, root: ConfinedDir::open(directory)?, path, naming }.run()
+    };
     if metadata.is_dir() {
         return import_directory(path);
     }
@@ -74,35 +93,47 @@ struct Importer<'a> {
 impl Importer<'_> {
     fn run(&self) -> Result<Vec<Image>, Error> {
         let path = self.path.display();
-        let docker = self
-            .read_optional("manifest.json")?
-            .map(|bytes| go_json::decode::<Vec<DockerImage>>(&bytes, &["Config", "RepoTags", "Layers"]));
+        let docker = self.read_optional("manifest.json")?.map(|bytes| {
+            go_json::decode::<Vec<DockerImage>>(&bytes, &["Config", "RepoTags", "Layers"])
+        });
         match (self.read_optional("index.json")?, docker) {
             (Some(bytes), docker) => match parse_document(&bytes)? {
-                Document::Index(index) => self.import_layout(&index, &docker.and_then(Result::ok).unwrap_or_default()),
-                Document::Manifest(_) => Err(Error::Invalid(format!("{path}: index.json is not an image index"))),
+                Document::Index(index) => {
+                    self.import_layout(&index, &docker.and_then(Result::ok).unwrap_or_default())
+                }
+                Document::Manifest(_) => {
+                    Err(Error::Invalid(format!("{path}: index.json is not an image index")))
+                }
             },
             (None, Some(Ok(images))) => self.import_docker(images),
-            (None, Some(Err(error))) => Err(Error::Invalid(format!("{path}: manifest.json is malformed: {error}"))),
-            (None, None) => {
-                Err(Error::Invalid(format!("{path} is neither an OCI layout (no index.json) nor a docker archive (no manifest.json)")))
+            (None, Some(Err(error))) => {
+                Err(Error::Invalid(format!("{path}: manifest.json is malformed: {error}")))
             }
+            (None, None) => Err(Error::Invalid(format!(
+                "{path} is neither an OCI layout (no index.json) nor a docker archive (no \
+                 manifest.json)"
+            ))),
         }
     }
 
     /// `docker`: the `manifest.json` of an archive in both formats, which may have the full names.
     fn import_layout(&self, index: &Index, docker: &[DockerImage]) -> Result<Vec<Image>, Error> {
         let found = layout::find_images(&self.root, index)?;
-        let count = found.iter().map(|image| &image.descriptor.digest).collect::<BTreeSet<_>>().len();
+        let count =
+            found.iter().map(|image| &image.descriptor.digest).collect::<BTreeSet<_>>().len();
         self.check_count(count)?;
         let mut named: Vec<(&LayoutImage, Vec<String>)> = Vec::new();
         for image in &found {
             let config = layout::blob_path(&image.manifest.config.digest);
-            let saved = docker.iter().filter(|saved| saved.config == config || (count == 1 && docker.len() == 1));
+            let saved = docker
+                .iter()
+                .filter(|saved| saved.config == config || (count == 1 && docker.len() == 1));
             let repo_tags: Vec<String> = saved.flat_map(|saved| saved.repo_tags.clone()).collect();
             let archive_names = match &image.name {
                 Some(EntryName::Reference(name)) => vec![name.clone()],
-                Some(EntryName::Tag(tag)) if repo_tags.is_empty() => vec![format!("{}:{}", self.base_name(), tag.replace('+', "_"))],
+                Some(EntryName::Tag(tag)) if repo_tags.is_empty() => {
+                    vec![format!("{}:{}", self.base_name(), tag.replace('+', "_"))]
+                }
                 _ => repo_tags,
             };
             let names = self.choose_names(&archive_names, &image.digest)?;
@@ -113,16 +144,24 @@ impl Importer<'_> {
                 None => named.push((image, names)),
             }
         }
-        named.iter().filter(|(_, names)| !names.is_empty()).map(|(image, names)| self.copy_image(image, names)).collect()
+        named
+            .iter()
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(image, names)| self.copy_image(image, names))
+            .collect()
     }
 
     fn copy_image(&self, image: &LayoutImage, names: &[String]) -> Result<Image, Error> {
         let manifest = &image.manifest;
-        parse_configuration(&read_blob(&self.root, &manifest.config, limits::MAX_CONFIG_BYTES)?, manifest.layers.len())?;
+        parse_configuration(
+            &read_blob(&self.root, &manifest.config, limits::MAX_CONFIG_BYTES)?,
+            manifest.layers.len(),
+        )?;
         for blob in [&image.descriptor, &manifest.config].into_iter().chain(&manifest.layers) {
             // A layout may omit the layers of a base image that the store already has.
             if !self.content.has_blob(&blob.digest, blob.size)? {
-                self.content.add_blob(&mut open_blob(&self.root, blob)?, Some((&blob.digest, blob.size)))?;
+                self.content
+                    .add_blob(&mut open_blob(&self.root, blob)?, Some((&blob.digest, blob.size)))?;
             }
         }
         self.content.commit_image(self.guard, &image.descriptor.digest, &image.digest, names, false)
@@ -137,19 +176,39 @@ impl Importer<'_> {
         for image in &archive {
             // Reject a missing or invalid name before copying any layer.
             self.choose_names(&image.repo_tags, &crate::oci::digest::compute(b"", None))?;
-            let configuration = read_limited(open_file(&self.root, &image.config)?, limits::MAX_CONFIG_BYTES, &image.config)?;
+            let configuration = read_limited(
+                open_file(&self.root, &image.config)?,
+                limits::MAX_CONFIG_BYTES,
+                &image.config,
+            )?;
             parse_configuration(&configuration, image.layers.len())?;
-            let describe =
-                |media_type: &str, (digest, size)| Descriptor { media_type: media_type.into(), digest, size, ..Descriptor::default() };
-            let config = describe(MEDIA_CONFIG, self.content.add_blob(&mut configuration.as_slice(), None)?);
+            let describe = |media_type: &str, (digest, size)| Descriptor {
+                media_type: media_type.into(),
+                digest,
+                size,
+                ..Descriptor::default()
+            };
+            let config =
+                describe(MEDIA_CONFIG, self.content.add_blob(&mut configuration.as_slice(), None)?);
             let mut layers = Vec::new();
             for layer in &image.layers {
-                layers.push(describe(MEDIA_LAYER_TAR, self.content.add_blob(&mut open_file(&self.root, layer)?, None)?));
+                layers.push(describe(
+                    MEDIA_LAYER_TAR,
+                    self.content.add_blob(&mut open_file(&self.root, layer)?, None)?,
+                ));
             }
-            let manifest = Manifest { schema_version: 2, media_type: MEDIA_MANIFEST.into(), config, layers };
-            let bytes = serde_json::to_vec(&manifest).map_err(|e| Error::io("write a manifest", e.into()))?;
+            let manifest =
+                Manifest { schema_version: 2, media_type: MEDIA_MANIFEST.into(), config, layers };
+            let bytes = serde_json::to_vec(&manifest)
+                .map_err(|e| Error::io("write a manifest", e.into()))?;
             let (digest, _) = self.content.add_blob(&mut bytes.as_slice(), None)?;
-            images.push(self.content.commit_image(self.guard, &digest, &digest, &self.choose_names(&image.repo_tags, &digest)?, false)?);
+            images.push(self.content.commit_image(
+                self.guard,
+                &digest,
+                &digest,
+                &self.choose_names(&image.repo_tags, &digest)?,
+                false,
+            )?);
         }
         Ok(images)
     }
@@ -157,7 +216,10 @@ impl Importer<'_> {
     fn check_count(&self, count: usize) -> Result<(), Error> {
         if matches!(self.naming, Naming::Reference(_)) && count != 1 {
             let path = self.path.display();
-            return Err(Error::Invalid(format!("{path} holds {count} images; --name needs exactly one, use --base-name to import all")));
+            return Err(Error::Invalid(format!(
+                "{path} holds {count} images; --name needs exactly one, use --base-name to import \
+                 all"
+            )));
         }
         Ok(())
     }
@@ -169,7 +231,9 @@ impl Importer<'_> {
             (Naming::BaseName(base), []) => vec![format!("{base}@{digest}")],
             (Naming::FromArchive, []) => {
                 let path = self.path.display();
-                return Err(Error::Invalid(format!("{path} contains an unnamed image; give it a name with --name")));
+                return Err(Error::Invalid(format!(
+                    "{path} contains an unnamed image; give it a name with --name"
+                )));
             }
             _ => archive_names.to_vec(),
         };
@@ -182,8 +246,9 @@ impl Importer<'_> {
             return name.clone();
         }
         let file_name = self.path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        let stem =
-            [".gz", ".zst", ".tgz", ".tar"].iter().fold(file_name.as_str(), |name, suffix| name.strip_suffix(suffix).unwrap_or(name));
+        let stem = [".gz", ".zst", ".tgz", ".tar"]
+            .iter()
+            .fold(file_name.as_str(), |name, suffix| name.strip_suffix(suffix).unwrap_or(name));
         if Reference::parse(&format!("{stem}:TAG")).is_ok() { stem } else { "import" }.to_owned()
     }
 

@@ -10,13 +10,18 @@ use std::{
     path::Path,
 };
 
+use oci_spec::image::ANNOTATION_REF_NAME;
 use rustix::io::Errno;
 
-use crate::Error;
-use crate::layers::confined_dir::{ConfinedDir, path_error};
-use crate::limits::{MAX_INDEX_DEPTH, MAX_MANIFEST_BYTES};
-use crate::oci::document::{ANNOTATION_NAME, Descriptor, Document, Index, Manifest, architecture, choose_platform, parse_document};
-use oci_spec::image::ANNOTATION_REF_NAME;
+use crate::{
+    Error,
+    layers::confined_dir::{ConfinedDir, path_error},
+    limits::{MAX_INDEX_DEPTH, MAX_MANIFEST_BYTES},
+    oci::document::{
+        ANNOTATION_NAME, Descriptor, Document, Index, Manifest, architecture, choose_platform,
+        parse_document,
+    },
+};
 
 /// The name in the annotations of an entry.
 #[derive(PartialEq, Eq)]
@@ -46,10 +51,18 @@ pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImag
         Some(platform) if index.manifests.len() > 1 => platform.rank(architecture()),
         _ => Some(0),
     };
-    let mut entries: Vec<&Descriptor> =
-        index.manifests.iter().rev().filter(|entry| !entry.is_attestation() && rank(entry).is_some()).collect();
+    let mut entries: Vec<&Descriptor> = index
+        .manifests
+        .iter()
+        .rev()
+        .filter(|entry| !entry.is_attestation() && rank(entry).is_some())
+        .collect();
     entries.sort_by_key(|entry| rank(entry));
-    let mut scan = Scan { layout, children: BTreeSet::new(), skipped: choose_platform(index, architecture()).err() };
+    let mut scan = Scan {
+        layout,
+        children: BTreeSet::new(),
+        skipped: choose_platform(index, architecture()).err(),
+    };
     let mut images: Vec<LayoutImage> = Vec::new();
     for entry in entries.iter().filter(|entry| name_of(entry).is_some()) {
         if !images.iter().any(|image| image.name == name_of(entry)) {
@@ -63,17 +76,22 @@ pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImag
         }
         unnamed.retain(|(_, image)| !scan.children.contains(&image.digest));
         let best = unnamed.first().map(|(rank, _)| *rank);
-        images.extend(unnamed.into_iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, image)| image));
+        images.extend(
+            unnamed.into_iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, image)| image),
+        );
     }
     if images.is_empty() {
-        return Err(scan.skipped.unwrap_or_else(|| Error::Invalid("the layout has no image".into())));
+        return Err(scan
+            .skipped
+            .unwrap_or_else(|| Error::Invalid("the layout has no image".into())));
     }
     images.reverse();
     Ok(images)
 }
 
 fn name_of(entry: &Descriptor) -> Option<EntryName> {
-    let annotation = |key: &str| entry.annotations.get(key).filter(|name| !name.is_empty()).cloned();
+    let annotation =
+        |key: &str| entry.annotations.get(key).filter(|name| !name.is_empty()).cloned();
     match (annotation(ANNOTATION_NAME), annotation(ANNOTATION_REF_NAME)) {
         (None, Some(tag)) if !tag.contains(['/', ':']) => Some(EntryName::Tag(tag)),
         (name, ref_name) => name.or(ref_name).map(EntryName::Reference),
@@ -96,20 +114,30 @@ impl Scan<'_> {
             if !descriptor.is_manifest_or_index() {
                 return Ok(None);
             }
-            let child = match parse_document(&read_blob(self.layout, &descriptor, MAX_MANIFEST_BYTES)?)? {
-                Document::Index(index) => {
-                    self.children.extend(index.manifests.iter().map(|child| child.digest.clone()));
-                    choose_platform(&index, architecture()).cloned()
-                }
-                Document::Manifest(manifest) => match manifest.ensure_image() {
-                    Ok(()) => return Ok(Some(LayoutImage { name: name_of(entry), digest: entry.digest.clone(), descriptor, manifest })),
-                    Err(reason) => Err(reason),
-                },
-            };
+            let child =
+                match parse_document(&read_blob(self.layout, &descriptor, MAX_MANIFEST_BYTES)?)? {
+                    Document::Index(index) => {
+                        self.children
+                            .extend(index.manifests.iter().map(|child| child.digest.clone()));
+                        choose_platform(&index, architecture()).cloned()
+                    }
+                    Document::Manifest(manifest) => match manifest.ensure_image() {
+                        Ok(()) => {
+                            return Ok(Some(LayoutImage {
+                                name: name_of(entry),
+                                digest: entry.digest.clone(),
+                                descriptor,
+                                manifest,
+                            }));
+                        }
+                        Err(reason) => Err(reason),
+                    },
+                };
             match child {
                 Ok(child) => descriptor = child,
                 Err(reason) => {
-                    if let Some(EntryName::Reference(name) | EntryName::Tag(name)) = name_of(entry) {
+                    if let Some(EntryName::Reference(name) | EntryName::Tag(name)) = name_of(entry)
+                    {
                         tracing::warn!(name, %reason, "skipping an entry of the layout");
                     }
                     self.skipped = Some(reason);
@@ -155,11 +183,18 @@ pub fn open_file(layout: &ConfinedDir, path: &str) -> Result<std::fs::File, Erro
 /// # Errors
 ///
 /// Fails if the blob is unreadable or too large, or its digest does not match.
-pub fn read_blob(layout: &ConfinedDir, descriptor: &Descriptor, limit: u64) -> Result<Vec<u8>, Error> {
+pub fn read_blob(
+    layout: &ConfinedDir,
+    descriptor: &Descriptor,
+    limit: u64,
+) -> Result<Vec<u8>, Error> {
     let bytes = read_limited(open_blob(layout, descriptor)?, limit, &descriptor.digest)?;
     let actual = crate::oci::digest::compute(&bytes, Some(&descriptor.digest));
     if actual != descriptor.digest {
-        return Err(Error::Invalid(format!("digest mismatch: the layout's blob {} is {actual}", descriptor.digest)));
+        return Err(Error::Invalid(format!(
+            "digest mismatch: the layout's blob {} is {actual}",
+            descriptor.digest
+        )));
     }
     Ok(bytes)
 }
@@ -171,7 +206,10 @@ pub fn read_blob(layout: &ConfinedDir, descriptor: &Descriptor, limit: u64) -> R
 /// Fails on a read error or beyond `limit` bytes.
 pub fn read_limited(source: impl Read, limit: u64, name: &str) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
-    source.take(limit + 1).read_to_end(&mut bytes).map_err(|error| Error::io(format!("read {name}"), error))?;
+    source
+        .take(limit + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| Error::io(format!("read {name}"), error))?;
     if bytes.len() as u64 > limit {
         return Err(Error::Invalid(format!("{name} has more than {limit} bytes")));
     }

@@ -6,21 +6,30 @@ pub mod import;
 mod layout;
 mod pull;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, Shared, WeakShared};
-
-use crate::host::{self, HostImage};
-use crate::oci::digest;
-use crate::oci::reference::{Reference, Version};
-use crate::registry::{Keyring, RegistryConfig};
-use crate::{Error, Image, limits};
 use cache::ImageCache;
 use content::Content;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared, WeakShared},
+};
 use import::Naming;
+
+use crate::{
+    Error, Image,
+    host::{self, HostImage},
+    limits,
+    oci::{
+        digest,
+        reference::{Reference, Version},
+    },
+    registry::{Keyring, RegistryConfig},
+};
 
 type PullResult = Result<Image, Arc<Error>>;
 type SharedPull = Shared<BoxFuture<'static, PullResult>>;
@@ -35,7 +44,8 @@ impl std::fmt::Debug for Pulls {
     }
 }
 
-/// A directory of content-addressed blobs and unpacked layers. Cheap to clone; safe for several processes (file locks).
+/// A directory of content-addressed blobs and unpacked layers. Cheap to clone; safe for several
+/// processes (file locks).
 #[derive(Debug, Clone)]
 pub struct ImageStore {
     pub root: PathBuf,
@@ -62,10 +72,22 @@ impl ImageStore {
     /// # Errors
     ///
     /// Returns [`Error::Io`] if the directory cannot be created or read.
-    pub fn open_with_limits(root: &Path, unpack_limits: limits::UnpackLimits) -> Result<Self, Error> {
-        let root = std::path::absolute(root).map_err(|e| Error::io(format!("open {}", root.display()), e))?;
+    pub fn open_with_limits(
+        root: &Path,
+        unpack_limits: limits::UnpackLimits,
+    ) -> Result<Self, Error> {
+        let root = std::path::absolute(root)
+            .map_err(|e| Error::io(format!("open {}", root.display()), e))?;
         let content = Content::open(&root, unpack_limits)?;
-        Ok(Self { root, content, unpack_limits, pulls: Pulls::default(), registries: Arc::default(), cache: ImageCache::default(), host: None })
+        Ok(Self {
+            root,
+            content,
+            unpack_limits,
+            pulls: Pulls::default(),
+            registries: Arc::default(),
+            cache: ImageCache::default(),
+            host: None,
+        })
     }
 
     /// Sets the mirrors, CAs and insecure hosts that pulls use.
@@ -85,7 +107,11 @@ impl ImageStore {
     ///
     /// Fails like [`Self::import_as`].
     pub async fn import(&self, path: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
-        self.import_as(path, name.map_or(Naming::FromArchive, |name| Naming::Reference(name.to_owned()))).await
+        self.import_as(
+            path,
+            name.map_or(Naming::FromArchive, |name| Naming::Reference(name.to_owned())),
+        )
+        .await
     }
 
     /// Imports the layout or archive at `path` (`-` is standard input) and names its images.
@@ -93,7 +119,8 @@ impl ImageStore {
     /// # Errors
     /// If the archive is damaged, has no image for this host, or `naming` leaves an image unnamed.
     pub async fn import_as(&self, path: &Path, naming: Naming) -> Result<Vec<Image>, Error> {
-        let (content, limits, path) = (self.content.clone(), self.unpack_limits, path.to_path_buf());
+        let (content, limits, path) =
+            (self.content.clone(), self.unpack_limits, path.to_path_buf());
         pull::run_blocking(move || import::import(&content, &path, &naming, limits)).await
     }
 
@@ -135,17 +162,30 @@ impl ImageStore {
             return Ok(self.host.as_ref().map(|host| host.image()));
         }
         let stamp = self.content.stamp();
-        if let Some(image) = self.cache.get(stamp, reference).filter(|image| image.layers.iter().all(|layer| layer.is_dir())) {
+        if let Some(image) = self
+            .cache
+            .get(stamp, reference)
+            .filter(|image| image.layers.iter().all(|layer| layer.is_dir()))
+        {
             return Ok(Some(image));
         }
         let (content, query) = (self.content.clone(), reference.to_string());
         let found = pull::run_read(move || {
             let index = content.references()?;
-            let Some(manifest) = find_manifests(&content, &index, &query)?.into_iter().next() else { return Ok(None) };
+            let Some(manifest) = find_manifests(&content, &index, &query)?.into_iter().next()
+            else {
+                return Ok(None);
+            };
             // A corrupt imported image must not be replaced by a registry image of the same name.
-            let is_pulled = match Reference::parse(&query).ok().and_then(|name| index.references.get(&name.to_string())) {
+            let is_pulled = match Reference::parse(&query)
+                .ok()
+                .and_then(|name| index.references.get(&name.to_string()))
+            {
                 Some(entry) => entry.pulled,
-                None => index.references.values().all(|entry| entry.pulled || entry.manifest != manifest),
+                None => index
+                    .references
+                    .values()
+                    .all(|entry| entry.pulled || entry.manifest != manifest),
             };
             match content.image(&manifest, &index) {
                 Err(error) if is_pulled && content::is_corruption(&error) => Ok(None),
@@ -168,7 +208,10 @@ impl ImageStore {
     /// updated.
     pub async fn remove(&self, reference: &str) -> Result<(), Error> {
         let (content, query) = (self.content.clone(), reference.to_string());
-        pull::run_blocking(move || remove_references(&content, &query).and_then(|()| content.collect_garbage())).await
+        pull::run_blocking(move || {
+            remove_references(&content, &query).and_then(|()| content.collect_garbage())
+        })
+        .await
     }
 
     /// Like [`Self::remove`], but does nothing and returns `false` during a pull or import.
@@ -229,8 +272,13 @@ impl ImageStore {
                 Some(running) => running,
                 None => {
                     let (content, registries) = (self.content.clone(), self.registries.clone());
-                    let started =
-                        async move { pull::pull(&content, &reference, &keyring, registries).await.map_err(Arc::new) }.boxed().shared();
+                    let started = async move {
+                        pull::pull(&content, &reference, &keyring, registries)
+                            .await
+                            .map_err(Arc::new)
+                    }
+                    .boxed()
+                    .shared();
                     if let Some(weak) = started.downgrade() {
                         pulls.insert(key, weak);
                     }
@@ -268,7 +316,11 @@ fn remove_references(content: &Content, query: &str) -> Result<(), Error> {
 
 /// Resolves a reference, ID or ID prefix (at least 12 digits) to manifest digests. An ID has
 /// several manifests if its layers were compressed differently.
-fn find_manifests(content: &Content, index: &content::ReferenceIndex, query: &str) -> Result<Vec<String>, Error> {
+fn find_manifests(
+    content: &Content,
+    index: &content::ReferenceIndex,
+    query: &str,
+) -> Result<Vec<String>, Error> {
     let parsed = Reference::parse(query);
     if let Ok(reference) = &parsed {
         if let Some(entry) = index.references.get(&reference.to_string()) {
@@ -277,9 +329,16 @@ fn find_manifests(content: &Content, index: &content::ReferenceIndex, query: &st
         if let Version::Digest(digest) = &reference.version {
             let prefixes = [format!("{}:", reference.name()), format!("{}@", reference.name())];
             let has_digest = |(name, entry): &(&String, &content::ReferenceEntry)| {
-                prefixes.iter().any(|p| name.starts_with(p)) && (entry.digest == *digest || entry.manifest == *digest)
+                prefixes.iter().any(|p| name.starts_with(p))
+                    && (entry.digest == *digest || entry.manifest == *digest)
             };
-            return Ok(index.references.iter().find(has_digest).map(|(_, entry)| entry.manifest.clone()).into_iter().collect());
+            return Ok(index
+                .references
+                .iter()
+                .find(has_digest)
+                .map(|(_, entry)| entry.manifest.clone())
+                .into_iter()
+                .collect());
         }
     }
     let digits = digest::strip_algorithm(query);

@@ -1,30 +1,46 @@
 //! Pulls an image from its registry into the store, verifying the digest of everything it
 //! downloads.
 
-use super::content::Content;
-use crate::oci::digest::{self, Hasher};
-use crate::oci::document::{self, Descriptor, Document, architecture, choose_platform, parse_configuration, parse_document};
-use crate::oci::reference::{Reference, Version};
-use crate::registry::client::{Manifest, Repository};
-use crate::registry::config::RegistryConfig;
-use crate::registry::credentials::Keyring;
-use crate::registry::error::RegistryError;
-use crate::registry::failover::Failover;
-use crate::registry::hosts_file::Capability;
-use crate::registry::retry::DownloadRetries;
-use crate::{Error, Image, limits};
+use std::sync::Arc;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
-use std::sync::Arc;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
+
+use super::content::Content;
+use crate::{
+    Error, Image, limits,
+    oci::{
+        digest::{self, Hasher},
+        document::{
+            self, Descriptor, Document, architecture, choose_platform, parse_configuration,
+            parse_document,
+        },
+        reference::{Reference, Version},
+    },
+    registry::{
+        client::{Manifest, Repository},
+        config::RegistryConfig,
+        credentials::Keyring,
+        error::RegistryError,
+        failover::Failover,
+        hosts_file::Capability,
+        retry::DownloadRetries,
+    },
+};
 
 /// Pulls `reference`. Blobs that the store already has are not fetched again.
 ///
 /// # Errors
 ///
 /// Fails if no endpoint serves the image, or its content is invalid or cannot be stored.
-pub async fn pull(content: &Content, reference: &Reference, keyring: &Keyring, config: Arc<RegistryConfig>) -> Result<Image, Error> {
+pub async fn pull(
+    content: &Content,
+    reference: &Reference,
+    keyring: &Keyring,
+    config: Arc<RegistryConfig>,
+) -> Result<Image, Error> {
     let name = reference.registry.clone();
     let endpoints = run_read(move || config.find_endpoints(&name)).await?;
     let registry = Registry { endpoints: Failover::new(reference, keyring, endpoints), reference };
@@ -46,14 +62,25 @@ pub async fn pull(content: &Content, reference: &Reference, keyring: &Keyring, c
     };
     let (digest, manifest_digest, manifest) = registry.store_manifest(content, version).await?;
     registry.fetch_blob(content, &manifest.config, limits::MAX_CONFIG_BYTES).await?;
-    parse_configuration(&content.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?, manifest.layers.len())?;
+    parse_configuration(
+        &content.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?,
+        manifest.layers.len(),
+    )?;
     let registry = &registry;
-    let downloads = manifest.layers.clone().into_iter().map(|layer| async move { registry.fetch_blob(content, &layer, u64::MAX).await });
-    stream::iter(downloads).buffer_unordered(limits::CONCURRENT_DOWNLOADS).try_collect::<Vec<()>>().await?;
+    let downloads = manifest
+        .layers
+        .clone()
+        .into_iter()
+        .map(|layer| async move { registry.fetch_blob(content, &layer, u64::MAX).await });
+    stream::iter(downloads)
+        .buffer_unordered(limits::CONCURRENT_DOWNLOADS)
+        .try_collect::<Vec<()>>()
+        .await?;
     let content = content.clone();
     let names = vec![reference.to_string()];
     // Unpacking continues if the pull is cancelled, so the blocking task holds the permit.
-    static UNPACKING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(limits::CONCURRENT_UNPACKING);
+    static UNPACKING: tokio::sync::Semaphore =
+        tokio::sync::Semaphore::const_new(limits::CONCURRENT_UNPACKING);
     let permit = UNPACKING.acquire().await;
     let unpack = move || {
         let _permit = permit;
@@ -68,7 +95,9 @@ pub async fn pull(content: &Content, reference: &Reference, keyring: &Keyring, c
 /// # Errors
 ///
 /// Returns the error from `work`.
-pub async fn run_read<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+pub async fn run_read<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     match tokio::runtime::Handle::current().runtime_flavor() {
         tokio::runtime::RuntimeFlavor::CurrentThread => work(),
         _ => run_blocking(work).await,
@@ -80,7 +109,9 @@ pub async fn run_read<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error>
 /// # Errors
 ///
 /// Fails if `work` fails or panics.
-pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+pub async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) => Err(Error::Invalid(format!("an image store task failed: {error}"))),
@@ -104,7 +135,11 @@ fn split_version(version: &Version) -> (&str, Capability) {
 impl Registry<'_> {
     fn to_pull_error(&self, repository: &Repository, failure: &RegistryError) -> Error {
         let (reference, message) = (self.reference.to_string(), failure.explain(repository.host()));
-        if failure.is_denied() { Error::Denied { reference, message } } else { Error::Pull { reference, message } }
+        if failure.is_denied() {
+            Error::Denied { reference, message }
+        } else {
+            Error::Pull { reference, message }
+        }
     }
 
     /// Returns the image that was last pulled by this reference, with its digest in the registry.
@@ -114,7 +149,9 @@ impl Registry<'_> {
             let index = content.references()?;
             let entry = index.references.get(&name).filter(|entry| entry.pulled);
             // A corrupt image is pulled again.
-            Ok(entry.and_then(|entry| Some((entry.digest.clone(), content.image(&entry.manifest, &index).ok()?))))
+            Ok(entry.and_then(|entry| {
+                Some((entry.digest.clone(), content.image(&entry.manifest, &index).ok()?))
+            }))
         });
         stored.await
     }
@@ -123,19 +160,37 @@ impl Registry<'_> {
     async fn resolve(&self) -> Result<String, Error> {
         let (name, capability) = split_version(&self.reference.version);
         let request = |repository: Arc<Repository>| async move {
-            match repository.digest(name).await.map_err(|failure| self.to_pull_error(&repository, &failure))? {
+            match repository
+                .digest(name)
+                .await
+                .map_err(|failure| self.to_pull_error(&repository, &failure))?
+            {
                 Some(current) => Ok(current),
-                None => self.fetch_document(repository, &self.reference.version).await.map(|(digest, ..)| digest),
+                None => self
+                    .fetch_document(repository, &self.reference.version)
+                    .await
+                    .map(|(digest, ..)| digest),
             }
         };
         self.endpoints.run(capability, request).await
     }
 
     /// Fetches and verifies a manifest or an index. Returns its digest, bytes and parsed form.
-    async fn fetch_document(&self, repository: Arc<Repository>, version: &Version) -> Result<(String, Vec<u8>, Document), Error> {
+    async fn fetch_document(
+        &self,
+        repository: Arc<Repository>,
+        version: &Version,
+    ) -> Result<(String, Vec<u8>, Document), Error> {
         let (name, _) = split_version(version);
-        let Manifest { bytes, reported_digest } = repository.manifest(name).await.map_err(|failure| self.to_pull_error(&repository, &failure))?;
-        let expected = if matches!(version, Version::Digest(_)) { Some(name) } else { reported_digest.as_deref() };
+        let Manifest { bytes, reported_digest } = repository
+            .manifest(name)
+            .await
+            .map_err(|failure| self.to_pull_error(&repository, &failure))?;
+        let expected = if matches!(version, Version::Digest(_)) {
+            Some(name)
+        } else {
+            reported_digest.as_deref()
+        };
         let actual = digest::compute(&bytes, expected);
         match (parse_document(&bytes), expected.filter(|expected| *expected != actual)) {
             // The digest of a schema 1 manifest excludes its signature; report the schema instead.
@@ -146,14 +201,24 @@ impl Registry<'_> {
     }
 
     /// Stores this platform's manifest. Returns the digests of `version` and of that manifest.
-    async fn store_manifest(&self, content: &Content, mut version: Version) -> Result<(String, String, document::Manifest), Error> {
+    async fn store_manifest(
+        &self,
+        content: &Content,
+        mut version: Version,
+    ) -> Result<(String, String, document::Manifest), Error> {
         let mut top = None;
         for _ in 0..=limits::MAX_INDEX_DEPTH {
             let (_, capability) = split_version(&version);
-            let (digest, bytes, document) = self.endpoints.run(capability, |repository| self.fetch_document(repository, &version)).await?;
+            let (digest, bytes, document) = self
+                .endpoints
+                .run(capability, |repository| self.fetch_document(repository, &version))
+                .await?;
             let top = top.get_or_insert_with(|| digest.clone()).clone();
             match document {
-                Document::Index(index) => version = Version::Digest(choose_platform(&index, architecture())?.digest.clone()),
+                Document::Index(index) => {
+                    version =
+                        Version::Digest(choose_platform(&index, architecture())?.digest.clone())
+                }
                 Document::Manifest(manifest) => {
                     manifest.ensure_image()?;
                     content.add_blob(&mut bytes.as_slice(), Some((&digest, bytes.len() as u64)))?;
@@ -161,33 +226,54 @@ impl Registry<'_> {
                 }
             }
         }
-        Err(Error::Pull { reference: self.reference.to_string(), message: "the registry's indexes are nested too deeply".into() })
+        Err(Error::Pull {
+            reference: self.reference.to_string(),
+            message: "the registry's indexes are nested too deeply".into(),
+        })
     }
 
     fn mismatch(&self, expected: &str, actual: &str) -> Error {
         Error::Pull {
             reference: self.reference.to_string(),
-            message: format!("digest mismatch: expected {expected}, but the registry sent {actual}"),
+            message: format!(
+                "digest mismatch: expected {expected}, but the registry sent {actual}"
+            ),
         }
     }
 
-    async fn fetch_blob(&self, content: &Content, descriptor: &Descriptor, limit: u64) -> Result<(), Error> {
+    async fn fetch_blob(
+        &self,
+        content: &Content,
+        descriptor: &Descriptor,
+        limit: u64,
+    ) -> Result<(), Error> {
         if content.has_blob(&descriptor.digest, descriptor.size)? {
             return Ok(());
         }
         if descriptor.size > limit {
-            return Err(Error::Invalid(format!("the blob {} has {} bytes, more than {limit}", descriptor.digest, descriptor.size)));
+            return Err(Error::Invalid(format!(
+                "the blob {} has {} bytes, more than {limit}",
+                descriptor.digest, descriptor.size
+            )));
         }
         if let Some(bytes) = descriptor.decode_data() {
-            return content.add_blob(&mut bytes.as_slice(), Some((&descriptor.digest, descriptor.size))).map(drop);
+            return content
+                .add_blob(&mut bytes.as_slice(), Some((&descriptor.digest, descriptor.size)))
+                .map(drop);
         }
-        let download = |url| self.endpoints.run(Capability::Pull, move |repository| self.download(repository, content, descriptor, url));
+        let download = |url| {
+            self.endpoints.run(Capability::Pull, move |repository| {
+                self.download(repository, content, descriptor, url)
+            })
+        };
         let Err(error) = download(None).await else { return Ok(()) };
         for url in descriptor.urls.iter().take(limits::MAX_LAYER_URLS) {
             // The image's author chooses the URL, so its response stays out of the Pod's events.
             match download(Some(url.as_str())).await {
                 Ok(()) => return Ok(()),
-                Err(error) => tracing::warn!(url, %error, "failed to download a layer from its external URL"),
+                Err(error) => {
+                    tracing::warn!(url, %error, "failed to download a layer from its external URL")
+                }
             }
         }
         Err(error)
@@ -202,24 +288,37 @@ impl Registry<'_> {
     ) -> Result<(), Error> {
         let file = content.temporary_file()?;
         let clone = file.as_file().try_clone().map_err(|e| Error::io("write a blob", e))?;
-        let mut writer = tokio::io::BufWriter::with_capacity(limits::COPY_BUFFER_BYTES, tokio::fs::File::from_std(clone));
+        let mut writer = tokio::io::BufWriter::with_capacity(
+            limits::COPY_BUFFER_BYTES,
+            tokio::fs::File::from_std(clone),
+        );
         let mut digest = Hasher::new(Some(&descriptor.digest));
         let (mut total, mut retries) = (0u64, DownloadRetries::default());
         // Resume interrupted downloads if the registry supports range requests.
         loop {
             let mut source = match repository.blob(&descriptor.digest, url, total).await {
                 Err(failure) => {
-                    let Some(delay) = retries.next_delay(total).filter(|_| failure.is_retryable() && repository.has_succeeded()) else {
+                    let Some(delay) = retries
+                        .next_delay(total)
+                        .filter(|_| failure.is_retryable() && repository.has_succeeded())
+                    else {
                         return Err(self.to_pull_error(&repository, &failure));
                     };
-                    tracing::debug!(blob = descriptor.digest, total, "blob request failed; retrying");
+                    tracing::debug!(
+                        blob = descriptor.digest,
+                        total,
+                        "blob request failed; retrying"
+                    );
                     tokio::time::sleep(delay).await;
                     continue;
                 }
                 Ok(partial) if partial.status() == StatusCode::PARTIAL_CONTENT => partial,
                 Ok(full) => {
                     writer.flush().await.map_err(|e| Error::io("write a blob", e))?;
-                    writer.seek(std::io::SeekFrom::Start(0)).await.map_err(|e| Error::io("write a blob", e))?;
+                    writer
+                        .seek(std::io::SeekFrom::Start(0))
+                        .await
+                        .map_err(|e| Error::io("write a blob", e))?;
                     file.as_file().set_len(0).map_err(|e| Error::io("write a blob", e))?;
                     (digest, total) = (Hasher::new(Some(&descriptor.digest)), 0);
                     full
@@ -256,7 +355,10 @@ impl Registry<'_> {
             let Some(delay) = delay else {
                 return Err(Error::Pull {
                     reference: self.reference.to_string(),
-                    message: format!("the download of {} was interrupted: {reason}", descriptor.digest),
+                    message: format!(
+                        "the download of {} was interrupted: {reason}",
+                        descriptor.digest
+                    ),
                 });
             };
             tracing::debug!(blob = descriptor.digest, total, "blob download interrupted; resuming");

@@ -1,10 +1,5 @@
 //! Tests for token authentication, redirects and unbounded responses.
 
-use super::builder::*;
-use super::failures::keyring;
-use super::registry::{BASIC, push, start_with};
-use crate::registry::credentials::Keyring;
-use crate::{Error, ImageStore};
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
@@ -12,21 +7,42 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use super::{
+    builder::*,
+    failures::keyring,
+    registry::{BASIC, push, start_with},
+};
+use crate::{Error, ImageStore, registry::credentials::Keyring};
+
 pub(super) const ROBOT: &str = r#"{"username": "robot", "password": "secret"}"#;
 
 /// Starts an HTTP server and returns its address. `handler` receives the path and query (followed
 /// by a space and the body, if any) and the `Authorization` header.
-pub(super) fn serve(mut handler: impl FnMut(&str, Option<&str>, &mut TcpStream) + Send + 'static) -> String {
+pub(super) fn serve(
+    mut handler: impl FnMut(&str, Option<&str>, &mut TcpStream) + Send + 'static,
+) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             let mut reader = BufReader::new(&stream);
-            let head: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let head: Vec<String> = reader
+                .by_ref()
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .collect();
             let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { continue };
-            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0);
+            let length = head
+                .iter()
+                .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())
+                .unwrap_or(0);
             let body = std::io::read_to_string(reader.take(length)).unwrap();
-            handler(format!("{path} {body}").trim_end(), head.iter().find_map(|line| line.strip_prefix("authorization: ")), &mut stream);
+            handler(
+                format!("{path} {body}").trim_end(),
+                head.iter().find_map(|line| line.strip_prefix("authorization: ")),
+                &mut stream,
+            );
         }
     });
     address
@@ -34,7 +50,11 @@ pub(super) fn serve(mut handler: impl FnMut(&str, Option<&str>, &mut TcpStream) 
 
 /// Writes a response. `head` is the status, optionally followed by header lines.
 pub(super) fn reply(stream: &mut TcpStream, head: &str, body: &[u8]) {
-    let _ = write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+    let _ = write!(
+        stream,
+        "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+        body.len()
+    );
     let _ = stream.write_all(body);
 }
 
@@ -56,19 +76,34 @@ async fn fetches_token_for_real_registry() {
         sender.send(path.to_owned()).unwrap();
         match authorization {
             Some(BASIC) => reply(stream, "200 OK", br#"{"access_token": "t", "expires_in": 60}"#),
-            _ => reply(stream, "400 Bad Request", br#"{"details": "incorrect username or password"}"#),
+            _ => reply(
+                stream,
+                "400 Bad Request",
+                br#"{"details": "incorrect username or password"}"#,
+            ),
         }
     });
-    let registry = start_with(&format!("auth:\n  silly:\n    realm: http://{tokens}/token\n    service: here\n"));
+    let registry = start_with(&format!(
+        "auth:\n  silly:\n    realm: http://{tokens}/token\n    service: here\n"
+    ));
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);
-    let (store, reference) = (ImageStore::open(&work.path().join("store")).unwrap(), format!("{}/team/app:1", registry.address));
+    let (store, reference) = (
+        ImageStore::open(&work.path().join("store")).unwrap(),
+        format!("{}/team/app:1", registry.address),
+    );
     store.pull_with(&reference, keyring(&registry.address, ROBOT)).await.unwrap();
-    assert_eq!(requests.try_iter().collect::<Vec<_>>(), ["/token?scope=repository%3Ateam%2Fapp%3Apull&service=here"]);
+    assert_eq!(
+        requests.try_iter().collect::<Vec<_>>(),
+        ["/token?scope=repository%3Ateam%2Fapp%3Apull&service=here"]
+    );
     // A cached image still requires authorization.
-    assert!(matches!(store.pull_with(&reference, Keyring::default()).await, Err(Error::Denied { .. })));
+    assert!(matches!(
+        store.pull_with(&reference, Keyring::default()).await,
+        Err(Error::Denied { .. })
+    ));
 }
 
 /// Mimics Docker Hub's anonymous tokens and redirected blobs. Each token is valid for one request.
@@ -87,15 +122,26 @@ async fn renews_tokens_and_omits_them_on_redirect() {
     let (issued, mut number) = (valid.clone(), 0);
     let tokens = serve(move |path, _, stream| {
         number += 1;
-        *issued.lock().unwrap() = path.ends_with("scope=repository%3Aa%3Apull").then(|| format!("Bearer t{number}"));
+        *issued.lock().unwrap() =
+            path.ends_with("scope=repository%3Aa%3Apull").then(|| format!("Bearer t{number}"));
         reply(stream, "200 OK", format!(r#"{{"token": "t{number}"}}"#).as_bytes());
     });
     let registry = serve(move |path, token, stream| match valid.lock().unwrap().take() {
-        expected if token.is_none() || token != expected.as_deref() => reply(stream, &challenge(&tokens), b""),
+        expected if token.is_none() || token != expected.as_deref() => {
+            reply(stream, &challenge(&tokens), b"")
+        }
         _ if path.contains("/manifests/") => reply(stream, "200 OK", &manifest),
-        _ => reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{storage}{path}"), b""),
+        _ => reply(
+            stream,
+            &format!("307 Temporary Redirect\r\nLocation: http://{storage}{path}"),
+            b"",
+        ),
     });
-    let image = ImageStore::open(&work.path().join("store")).unwrap().pull(&format!("{registry}/a:1")).await.unwrap();
+    let image = ImageStore::open(&work.path().join("store"))
+        .unwrap()
+        .pull(&format!("{registry}/a:1"))
+        .await
+        .unwrap();
     assert_eq!(std::fs::read_to_string(image.layers[0].join("etc/one")).unwrap(), "1");
 }
 
@@ -106,14 +152,26 @@ async fn authenticates_despite_misleading_status() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
-    let tokens =
-        serve(|_, authorization, stream| reply(stream, if authorization.is_some() { "429 Too Many Requests" } else { "200 OK" }, br#"{"token": "t"}"#));
-    for (challenge, hides) in [("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"".to_owned(), true), (challenge(&tokens), false)] {
+    let tokens = serve(|_, authorization, stream| {
+        reply(
+            stream,
+            if authorization.is_some() { "429 Too Many Requests" } else { "200 OK" },
+            br#"{"token": "t"}"#,
+        )
+    });
+    for (challenge, hides) in [
+        ("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"".to_owned(), true),
+        (challenge(&tokens), false),
+    ] {
         let (source, manifest) = (source.clone(), manifest.clone());
         let registry = serve(move |path, authorization, stream| match authorization {
             None if hides && path != "/v2/" => reply(stream, "404 Not Found", b""),
             None => reply(stream, &challenge, b""),
-            Some(_) => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
+            Some(_) => reply(
+                stream,
+                "200 OK",
+                &blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
+            ),
         });
         let store = ImageStore::open(&work.path().join(hides.to_string())).unwrap();
         store.pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT)).await.unwrap();
@@ -127,12 +185,20 @@ async fn redirect_target_gets_no_credentials() {
         sender.send(authorization.map(str::to_owned)).unwrap();
         reply(stream, &challenge(&stream.local_addr().unwrap().to_string()), b"");
     });
-    let registry = serve(move |path, _, stream| reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b""));
+    let registry = serve(move |path, _, stream| {
+        reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b"")
+    });
     let work = tempfile::tempdir().unwrap();
-    let pulled = ImageStore::open(work.path()).unwrap().pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT)).await;
+    let pulled = ImageStore::open(work.path())
+        .unwrap()
+        .pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT))
+        .await;
     assert!(matches!(pulled, Err(Error::Denied { .. })), "{pulled:?}");
     let authorizations: Vec<_> = requests.try_iter().collect();
-    assert!(!authorizations.is_empty() && authorizations.iter().all(Option::is_none), "{authorizations:?}");
+    assert!(
+        !authorizations.is_empty() && authorizations.iter().all(Option::is_none),
+        "{authorizations:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -140,13 +206,25 @@ async fn pulls_public_image_from_redirect_target() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
-    let tokens = serve(|_, authorization, stream| reply(stream, if authorization.is_some() { "403 Forbidden" } else { "200 OK" }, br#"{"token": "t"}"#));
+    let tokens = serve(|_, authorization, stream| {
+        reply(
+            stream,
+            if authorization.is_some() { "403 Forbidden" } else { "200 OK" },
+            br#"{"token": "t"}"#,
+        )
+    });
     let real = serve(move |path, authorization, stream| match authorization {
-        Some("Bearer t") => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
+        Some("Bearer t") => reply(
+            stream,
+            "200 OK",
+            &blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
+        ),
         _ => reply(stream, &challenge(&tokens), b""),
     });
     let vanity = serve(move |path, authorization, stream| match authorization {
-        None => reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{real}{path}"), b""),
+        None => {
+            reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{real}{path}"), b"")
+        }
         Some(_) => reply(stream, "400 Bad Request", b""),
     });
     let store = ImageStore::open(&work.path().join("store")).unwrap();
@@ -168,7 +246,12 @@ async fn limits_response_size() {
         (serve(move |_, _, stream| reply(stream, &challenge(&tokens), b"")), "token has more than"),
     ] {
         let work = tempfile::tempdir().unwrap();
-        let error = ImageStore::open(work.path()).unwrap().pull(&format!("{registry}/a:1")).await.unwrap_err().to_string();
+        let error = ImageStore::open(work.path())
+            .unwrap()
+            .pull(&format!("{registry}/a:1"))
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -1,7 +1,8 @@
 //! Builds layers, layouts and archives for tests.
 
-use sha2::{Digest, Sha256};
 use std::{io::Write, path::Path};
+
+use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 /// One entry of a layer: path, type, content or link target, mode, extended attributes.
@@ -19,7 +20,16 @@ pub struct Entry {
 }
 
 fn entry(path: &str, kind: EntryType, mode: u32) -> Entry {
-    Entry { path: path.into(), kind, data: vec![], link: String::new(), mode, uid: 0, major: 1, xattrs: vec![] }
+    Entry {
+        path: path.into(),
+        kind,
+        data: vec![],
+        link: String::new(),
+        mode,
+        uid: 0,
+        major: 1,
+        xattrs: vec![],
+    }
 }
 
 pub fn file(path: &str, data: &str) -> Entry {
@@ -46,7 +56,8 @@ pub fn device(path: &str) -> Entry {
 pub fn layer(entries: &[Entry]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for entry in entries {
-        let pax: Vec<(String, Vec<u8>)> = entry.xattrs.iter().map(|(k, v)| (format!("SCHILY.xattr.{k}"), v.clone())).collect();
+        let pax: Vec<(String, Vec<u8>)> =
+            entry.xattrs.iter().map(|(k, v)| (format!("SCHILY.xattr.{k}"), v.clone())).collect();
         builder.append_pax_extensions(pax.iter().map(|(k, v)| (k.as_str(), v.as_slice()))).unwrap();
         let mut header = tar::Header::new_gnu();
         header.as_old_mut().name[..entry.path.len()].copy_from_slice(entry.path.as_bytes());
@@ -84,7 +95,12 @@ pub enum Compression {
 }
 
 /// Writes an OCI layout with one image whose layers hold `layers`; returns the manifest's digest.
-pub fn layout(directory: &Path, name: Option<&str>, layers: &[Vec<u8>], compression: Compression) -> String {
+pub fn layout(
+    directory: &Path,
+    name: Option<&str>,
+    layers: &[Vec<u8>],
+    compression: Compression,
+) -> String {
     let blobs = directory.join("blobs/sha256");
     std::fs::create_dir_all(&blobs).unwrap();
     let put = |bytes: &[u8]| {
@@ -99,17 +115,37 @@ pub fn layout(directory: &Path, name: Option<&str>, layers: &[Vec<u8>], compress
             Compression::Gzip => gzip(plain),
             Compression::Zstd => zstd::encode_all(&plain[..], 1).unwrap(),
         };
-        descriptors
-            .push(serde_json::json!({"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": put(&bytes), "size": bytes.len()}));
+        descriptors.push(serde_json::json!({
+            "mediaType": "application/vnd.oci.image.layer.v1.tar",
+            "digest": put(&bytes),
+            "size": bytes.len(),
+        }));
     }
     let config = configuration(layers);
-    let manifest = serde_json::json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": put(&config), "size": config.len()}, "layers": descriptors});
+    let manifest = serde_json::json!({
+        "schemaVersion": 2,
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "config": {
+            "mediaType": "application/vnd.oci.image.config.v1+json",
+            "digest": put(&config),
+            "size": config.len(),
+        },
+        "layers": descriptors,
+    });
     let manifest = serde_json::to_vec(&manifest).unwrap();
     let manifest_digest = put(&manifest);
-    let annotations = name.map(|n| serde_json::json!({"org.opencontainers.image.ref.name": n})).unwrap_or(serde_json::json!({}));
-    let index = serde_json::json!({"schemaVersion": 2, "manifests": [{"mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "digest": manifest_digest, "size": manifest.len(), "annotations": annotations}]});
+    let annotations = name
+        .map(|n| serde_json::json!({"org.opencontainers.image.ref.name": n}))
+        .unwrap_or(serde_json::json!({}));
+    let index = serde_json::json!({
+        "schemaVersion": 2,
+        "manifests": [{
+            "mediaType": "application/vnd.oci.image.manifest.v1+json",
+            "digest": manifest_digest,
+            "size": manifest.len(),
+            "annotations": annotations,
+        }],
+    });
     std::fs::write(directory.join("index.json"), index.to_string()).unwrap();
     std::fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
     manifest_digest
@@ -118,9 +154,19 @@ pub fn layout(directory: &Path, name: Option<&str>, layers: &[Vec<u8>], compress
 /// An image configuration for these plain layers.
 pub fn configuration(layers: &[Vec<u8>]) -> Vec<u8> {
     let diff_ids: Vec<String> = layers.iter().map(|l| digest(l)).collect();
-    serde_json::to_vec(&serde_json::json!({"architecture": crate::oci::document::architecture(), "os": "linux",
-        "config": {"Entrypoint": ["/bin/e"], "Cmd": ["c"], "Env": ["A=b"], "WorkingDir": "/w", "User": "1:2", "StopSignal": "SIGINT"},
-        "rootfs": {"type": "layers", "diff_ids": diff_ids}}))
+    serde_json::to_vec(&serde_json::json!({
+        "architecture": crate::oci::document::architecture(),
+        "os": "linux",
+        "config": {
+            "Entrypoint": ["/bin/e"],
+            "Cmd": ["c"],
+            "Env": ["A=b"],
+            "WorkingDir": "/w",
+            "User": "1:2",
+            "StopSignal": "SIGINT",
+        },
+        "rootfs": {"type": "layers", "diff_ids": diff_ids},
+    }))
     .unwrap()
 }
 

@@ -2,13 +2,16 @@
 
 use std::{fs, path::Path, process::Command};
 
-use super::auth::{ROBOT, blob, challenge, reply, serve};
-use super::builder::*;
-use super::failures::keyring;
-use super::registry::{BASIC, push, start_with};
-use crate::registry::config::RegistryConfig;
-use crate::registry::credentials::Keyring;
-use crate::{Error, Image, ImageStore};
+use super::{
+    auth::{ROBOT, blob, challenge, reply, serve},
+    builder::*,
+    failures::keyring,
+    registry::{BASIC, push, start_with},
+};
+use crate::{
+    Error, Image, ImageStore,
+    registry::{config::RegistryConfig, credentials::Keyring},
+};
 
 /// Writes `hosts.toml` for `namespace` below `root`.
 fn configure(root: &Path, namespace: &str, hosts: &str) -> RegistryConfig {
@@ -20,7 +23,10 @@ fn configure(root: &Path, namespace: &str, hosts: &str) -> RegistryConfig {
 /// Pulls `registry.invalid/a:1` into a new store.
 async fn pull(root: &Path, hosts: &str, secrets: Keyring) -> Result<Image, Error> {
     let store = ImageStore::open(&tempfile::tempdir_in(root).unwrap().keep()).unwrap();
-    store.with_registries(configure(root, "registry.invalid", hosts)).pull_with("registry.invalid/a:1", secrets).await
+    store
+        .with_registries(configure(root, "registry.invalid", hosts))
+        .pull_with("registry.invalid/a:1", secrets)
+        .await
 }
 
 fn describe(config: &RegistryConfig, registry: &str) -> String {
@@ -42,11 +48,23 @@ fn hosts_files_are_read_as_by_containerd() {
             "[host.z]\n[host.'http://a/cache/']\n[host.'m/v2']",
             "https://z/v2/ http://a/cache/v2/ https://m/v2/ https://r:5000/v2/",
         ),
-        ("_default", "server = 'https://m/v2/hub'\noverride_path = true\ndial_timeout = '1.5s'\nnew_key = 1", "https://m/v2/hub/"),
-        ("r:5000", "server = 'http://m:81'\nskip_verify = true\ncapabilities = ['Pull', 'push']", "https://m:81/v2/|http"),
+        (
+            "_default",
+            "server = 'https://m/v2/hub'\noverride_path = true\ndial_timeout = '1.5s'\nnew_key = 1",
+            "https://m/v2/hub/",
+        ),
+        (
+            "r:5000",
+            "server = 'http://m:81'\nskip_verify = true\ncapabilities = ['Pull', 'push']",
+            "https://m:81/v2/|http",
+        ),
     ] {
         let root = tempfile::tempdir().unwrap();
-        assert_eq!(describe(&configure(root.path(), namespace, hosts), "r:5000"), expected, "{hosts}");
+        assert_eq!(
+            describe(&configure(root.path(), namespace, hosts), "r:5000"),
+            expected,
+            "{hosts}"
+        );
     }
     for (hosts, expected) in [
         ("[header]\nx = hunter2", "hosts.toml is invalid: line 2"),
@@ -59,7 +77,8 @@ fn hosts_files_are_read_as_by_containerd() {
         ("server = 'https://ann:hunter2@m'", "must not contain credentials"),
     ] {
         let root = tempfile::tempdir().unwrap();
-        let error = configure(root.path(), "r", hosts).find_endpoints("r").err().unwrap().to_string();
+        let error =
+            configure(root.path(), "r", hosts).find_endpoints("r").err().unwrap().to_string();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
 }
@@ -70,7 +89,9 @@ fn only_listed_registries_are_insecure() {
     let config = RegistryConfig {
         hosts_dirs: vec![root.path().to_owned()],
         mirrors: vec!["index.docker.io=http://m:1".parse().unwrap()],
-        insecure: ["r.lan:5000", "10.0.0.0/8", "http://[fd00::1]:80"].map(|text| text.parse().unwrap()).to_vec(),
+        insecure: ["r.lan:5000", "10.0.0.0/8", "http://[fd00::1]:80"]
+            .map(|text| text.parse().unwrap())
+            .to_vec(),
     };
     for (registry, expected) in [
         ("docker.io", "http://m:1/v2/ https://registry-1.docker.io/v2/"),
@@ -91,22 +112,39 @@ async fn mirrors_are_limited_by_capabilities_and_content() {
     let work = tempfile::tempdir().unwrap();
     let [mirror, server] = ["stale", "current"].map(|version| {
         let (registry, source) = (start_with(""), work.path().join(version));
-        let manifest = layout(&source, None, &[layer(&[file("version", version)])], Compression::Gzip);
+        let manifest =
+            layout(&source, None, &[layer(&[file("version", version)])], Compression::Gzip);
         push(&registry.address, "a", "1", &source, &manifest);
         registry
     });
     let portal = serve(|_, _, stream| reply(stream, "200 OK", b"<html>"));
-    for (capabilities, expected) in [("'pull', 'resolve'", "stale"), ("'pull'", "current"), ("'push'", "current")] {
+    for (capabilities, expected) in
+        [("'pull', 'resolve'", "stale"), ("'pull'", "current"), ("'push'", "current")]
+    {
         let hosts = format!(
-            "server = 'http://{}'\n[host.'http://127.0.0.1:1']\n[host.'http://{portal}']\n[host.'http://{}']\ncapabilities = [{capabilities}]",
+            "server = 'http://{}'\n[host.'http://127.0.0.1:1']\n[host.'http://{portal}']\n\
+             [host.'http://{}']\ncapabilities = [{capabilities}]",
             server.address, mirror.address
         );
         let image = pull(work.path(), &hosts, Keyring::default()).await.unwrap();
-        assert_eq!(fs::read_to_string(image.layers[0].join("version")).unwrap(), expected, "{capabilities}");
+        assert_eq!(
+            fs::read_to_string(image.layers[0].join("version")).unwrap(),
+            expected,
+            "{capabilities}"
+        );
     }
-    let error =
-        pull(work.path(), "server = 'http://127.0.0.1:1'\n[host.m]\nca = 'absent.crt'", Keyring::default()).await.unwrap_err().to_string();
-    assert!(error.contains("127.0.0.1:1 cannot be reached") && error.contains("absent.crt"), "{error}");
+    let error = pull(
+        work.path(),
+        "server = 'http://127.0.0.1:1'\n[host.m]\nca = 'absent.crt'",
+        Keyring::default(),
+    )
+    .await
+    .unwrap_err()
+    .to_string();
+    assert!(
+        error.contains("127.0.0.1:1 cannot be reached") && error.contains("absent.crt"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -123,15 +161,26 @@ async fn a_mirror_gets_headers_and_pull_secrets_but_other_servers_do_not() {
     let external = manifest["layers"][0]["digest"].as_str().unwrap().to_owned();
     manifest["layers"][0]["urls"] = serde_json::json!([format!("http://{storage}/{external}")]);
     let mut is_overloaded = true;
-    let mirror = serve(move |path, authorization, stream| match path.strip_suffix("?ns=registry.invalid") {
-        _ if std::mem::take(&mut is_overloaded) => reply(stream, "429 Too Many Requests", b""),
-        _ if authorization != Some(BASIC) => reply(stream, "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"", b""),
-        Some("/cache/a/manifests/1") => reply(stream, "200 OK", manifest.to_string().as_bytes()),
-        Some(path) if !path.ends_with(&external) => reply(stream, &format!("302 Found\r\nLocation: http://{storage}{path}"), b""),
-        _ => reply(stream, "404 Not Found", b""),
-    });
-    let hosts = format!("server = 'http://127.0.0.1:1'\n[host.'http://{mirror}/cache']\noverride_path = true\n");
-    pull(work.path(), &format!("{hosts}header.Authorization = '{BASIC}'"), Keyring::default()).await.unwrap();
+    let mirror =
+        serve(move |path, authorization, stream| match path.strip_suffix("?ns=registry.invalid") {
+            _ if std::mem::take(&mut is_overloaded) => reply(stream, "429 Too Many Requests", b""),
+            _ if authorization != Some(BASIC) => {
+                reply(stream, "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"", b"")
+            }
+            Some("/cache/a/manifests/1") => {
+                reply(stream, "200 OK", manifest.to_string().as_bytes())
+            }
+            Some(path) if !path.ends_with(&external) => {
+                reply(stream, &format!("302 Found\r\nLocation: http://{storage}{path}"), b"")
+            }
+            _ => reply(stream, "404 Not Found", b""),
+        });
+    let hosts = format!(
+        "server = 'http://127.0.0.1:1'\n[host.'http://{mirror}/cache']\noverride_path = true\n"
+    );
+    pull(work.path(), &format!("{hosts}header.Authorization = '{BASIC}'"), Keyring::default())
+        .await
+        .unwrap();
     pull(work.path(), &hosts, keyring("registry.invalid", ROBOT)).await.unwrap();
     pull(work.path(), &hosts, keyring("unrelated.invalid", ROBOT)).await.unwrap_err();
 }
@@ -145,7 +194,9 @@ async fn the_token_service_of_a_redirect_target_gets_no_configured_headers() {
         reply(stream, "200 OK", br#"{"token": "t"}"#);
     });
     let target = serve(move |_, _, stream| reply(stream, &challenge(&tokens), b""));
-    let registry = serve(move |path, _, stream| reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b""));
+    let registry = serve(move |path, _, stream| {
+        reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b"")
+    });
     let hosts = format!("server = 'http://{registry}'\nheader.Authorization = '{BASIC}'");
     pull(work.path(), &hosts, Keyring::default()).await.unwrap_err();
     let seen: Vec<Option<String>> = received.try_iter().collect();
@@ -157,18 +208,35 @@ async fn tokens_are_obtained_with_oauth() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("f", "1")])], Compression::Gzip);
-    let tokens = serve(|request, _, stream| match request.strip_suffix("&scope=repository%3Aa%3Apull&client_id=piecework") {
-        Some("/token grant_type=refresh_token&refresh_token=r%2B1" | "/token grant_type=password&username=robot&password=secret") => {
-            reply(stream, "200 OK", br#"{"access_token": "t"}"#);
+    let tokens = serve(|request, _, stream| {
+        match request.strip_suffix("&scope=repository%3Aa%3Apull&client_id=piecework") {
+            Some(
+                "/token grant_type=refresh_token&refresh_token=r%2B1"
+                | "/token grant_type=password&username=robot&password=secret",
+            ) => {
+                reply(stream, "200 OK", br#"{"access_token": "t"}"#);
+            }
+            _ => reply(stream, "405 Method Not Allowed", b""),
         }
-        _ => reply(stream, "405 Method Not Allowed", b""),
     });
-    let registry = serve(move |path, authorization, stream| match (authorization, path.split('?').next().unwrap()) {
-        (Some("Bearer t"), path) => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
-        _ => reply(stream, &challenge(&tokens), b""),
+    let registry = serve(move |path, authorization, stream| {
+        match (authorization, path.split('?').next().unwrap()) {
+            (Some("Bearer t"), path) => reply(
+                stream,
+                "200 OK",
+                &blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
+            ),
+            _ => reply(stream, &challenge(&tokens), b""),
+        }
     });
     for auth in [r#"{"identitytoken": "r+1"}"#, ROBOT] {
-        pull(work.path(), &format!("server = 'http://{registry}'"), keyring("registry.invalid", auth)).await.unwrap();
+        pull(
+            work.path(),
+            &format!("server = 'http://{registry}'"),
+            keyring("registry.invalid", auth),
+        )
+        .await
+        .unwrap();
     }
 }
 
@@ -195,11 +263,13 @@ async fn certificates_are_verified_as_by_containerd() {
     let work = tempfile::tempdir().unwrap();
     let directory = work.path().join("registry.invalid");
     fs::create_dir(&directory).unwrap();
-    let output = Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(&directory).output().unwrap();
+    let output =
+        Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(&directory).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut expired = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
-    let key = rcgen::KeyPair::from_pem(&fs::read_to_string(directory.join("pkcs8")).unwrap()).unwrap();
+    let key =
+        rcgen::KeyPair::from_pem(&fs::read_to_string(directory.join("pkcs8")).unwrap()).unwrap();
     fs::write(directory.join("expired.crt"), expired.self_signed(&key).unwrap().pem()).unwrap();
 
     let path = directory.display();
@@ -208,11 +278,27 @@ async fn certificates_are_verified_as_by_containerd() {
         (
             "self",
             "",
-            vec![("ca = 'bundle.crt'", CONNECTED), ("", "set `ca` in the hosts.toml"), ("ca = 'key'", "contains no PEM certificate")],
+            vec![
+                ("ca = 'bundle.crt'", CONNECTED),
+                ("", "set `ca` in the hosts.toml"),
+                ("ca = 'key'", "contains no PEM certificate"),
+            ],
         ),
         ("self-leaf", "", vec![("ca = ['ca.crt', 'self-leaf.crt']", CONNECTED)]),
-        ("issued", "", vec![("ca = 'bundle.crt'", CONNECTED), ("ca = 'issued.crt'", CONNECTED), ("ca = 'impostor.crt'", "was rejected")]),
-        ("issued-ca", "", vec![("ca = 'ca.crt'", CONNECTED), ("ca = 'impostor.crt'", "was rejected")]),
+        (
+            "issued",
+            "",
+            vec![
+                ("ca = 'bundle.crt'", CONNECTED),
+                ("ca = 'issued.crt'", CONNECTED),
+                ("ca = 'impostor.crt'", "was rejected"),
+            ],
+        ),
+        (
+            "issued-ca",
+            "",
+            vec![("ca = 'ca.crt'", CONNECTED), ("ca = 'impostor.crt'", "was rejected")],
+        ),
         ("issued-by-leaf", "", vec![("ca = 'self-leaf.crt'", "UnknownIssuer")]),
         ("elsewhere", "", vec![("ca = 'elsewhere.crt'", "reissue it with this address")]),
         ("expired", "", vec![("ca = 'expired.crt'", "renew it")]),
@@ -222,16 +308,22 @@ async fn certificates_are_verified_as_by_containerd() {
             "self",
             &mutual,
             vec![
-                ("ca = 'self.crt'\nclient = [['self.crt', 'key'], ['issued.crt', 'key']]", CONNECTED),
+                (
+                    "ca = 'self.crt'\nclient = [['self.crt', 'key'], ['issued.crt', 'key']]",
+                    CONNECTED,
+                ),
                 ("ca = 'self.crt'\nclient = 'both.pem'", CONNECTED),
                 ("ca = 'self.crt'", "error sending request"),
             ],
         ),
     ] {
-        let registry = start_with(&format!("  tls:\n    certificate: {path}/{served}.crt\n    key: {path}/key\n{options}"));
+        let registry = start_with(&format!(
+            "  tls:\n    certificate: {path}/{served}.crt\n    key: {path}/key\n{options}"
+        ));
         for (settings, expected) in cases {
             let hosts = format!("server = 'https://{}'\n{settings}", registry.address);
-            let error = pull(work.path(), &hosts, Keyring::default()).await.unwrap_err().to_string();
+            let error =
+                pull(work.path(), &hosts, Keyring::default()).await.unwrap_err().to_string();
             assert!(error.contains(expected), "{served} with {settings}: {error}");
         }
     }

@@ -1,12 +1,5 @@
 //! Tests for registry credentials, mirrors, interrupted downloads and error responses.
 
-use super::{
-    builder::*,
-    registry::{BASIC, push, start_with},
-};
-use crate::registry::config::RegistryConfig;
-use crate::registry::credentials::Keyring;
-use crate::{Error, ImageStore};
 use std::{
     collections::BTreeSet,
     io::{BufRead, BufReader, Write},
@@ -16,6 +9,15 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
+};
+
+use super::{
+    builder::*,
+    registry::{BASIC, push, start_with},
+};
+use crate::{
+    Error, ImageStore,
+    registry::{config::RegistryConfig, credentials::Keyring},
 };
 
 /// bcrypt of `secret`.
@@ -33,7 +35,10 @@ async fn pulls_with_basic_auth() {
     let work = tempfile::tempdir().unwrap();
     let passwords = work.path().join("htpasswd");
     std::fs::write(&passwords, HTPASSWD).unwrap();
-    let registry = start_with(&format!("auth:\n  htpasswd:\n    realm: r\n    path: {}\n", passwords.display()));
+    let registry = start_with(&format!(
+        "auth:\n  htpasswd:\n    realm: r\n    path: {}\n",
+        passwords.display()
+    ));
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);
@@ -46,21 +51,32 @@ async fn pulls_with_basic_auth() {
         keyring("other.example", &good),
     ] {
         let error = store.pull_with(&reference, keys).await.unwrap_err();
-        assert!(matches!(&error, Error::Denied { message, .. } if message.contains("access is denied")), "{error}");
+        assert!(
+            matches!(&error, Error::Denied { message, .. } if message.contains("access is denied")),
+            "{error}"
+        );
     }
     // Wrong credentials fall through to the next candidate.
-    let mut both = keyring(&format!("{}/team", registry.address), "{\"username\": \"robot\", \"password\": \"guess\"}");
-    both.add_config(format!("{{\"auths\": {{\"{}\": {good}}}}}", registry.address).as_bytes()).unwrap();
+    let mut both = keyring(
+        &format!("{}/team", registry.address),
+        "{\"username\": \"robot\", \"password\": \"guess\"}",
+    );
+    both.add_config(format!("{{\"auths\": {{\"{}\": {good}}}}}", registry.address).as_bytes())
+        .unwrap();
     let image = store.pull_with(&reference, both).await.unwrap();
     assert!(image.pulled && image.references == [reference]);
     assert_eq!(image.exact_name(), format!("{}/team/app@{manifest}", registry.address));
     assert_eq!(store.get(image.exact_name()).await.unwrap().unwrap().id, image.id);
 
     // Use the same registry as the mirror of an unreachable one.
-    let mirrors = ["127.0.0.1:2", &registry.address].map(|host| format!("127.0.0.1:1={host}").parse().unwrap()).to_vec();
-    let store =
-        ImageStore::open(&work.path().join("mirrored")).unwrap().with_registries(RegistryConfig { mirrors, ..RegistryConfig::default() });
-    let image = store.pull_with("127.0.0.1:1/team/app:1", keyring(&registry.address, &good)).await.unwrap();
+    let mirrors = ["127.0.0.1:2", &registry.address]
+        .map(|host| format!("127.0.0.1:1={host}").parse().unwrap())
+        .to_vec();
+    let store = ImageStore::open(&work.path().join("mirrored"))
+        .unwrap()
+        .with_registries(RegistryConfig { mirrors, ..RegistryConfig::default() });
+    let image =
+        store.pull_with("127.0.0.1:1/team/app:1", keyring(&registry.address, &good)).await.unwrap();
     assert_eq!(image.references, ["127.0.0.1:1/team/app:1"]);
 }
 
@@ -82,18 +98,32 @@ fn server(source: &Path, manifest: String, responder: Responder) -> (String, Arc
                 seen.lock().unwrap().push(start);
             }
             let digest = path.rsplit("sha256:").next().unwrap_or_default();
-            let name = if path.contains("/manifests/") { manifest[7..].to_owned() } else { digest.to_owned() };
+            let name = if path.contains("/manifests/") {
+                manifest[7..].to_owned()
+            } else {
+                digest.to_owned()
+            };
             let content = std::fs::read(blobs.join(name)).unwrap_or_default();
             let (mut status, mut body, mut sent) = responder(&path, range);
             if status.is_empty() {
                 let start = range.unwrap_or(0) as usize;
-                (status, body) = (if range.is_some() { "206 Partial Content" } else { "200 OK" }, content[start.min(content.len())..].to_vec());
+                (status, body) = (
+                    if range.is_some() { "206 Partial Content" } else { "200 OK" },
+                    content[start.min(content.len())..].to_vec(),
+                );
                 sent = sent.min(body.len());
             }
-            let media =
-                if path.contains("/manifests/") { "application/vnd.oci.image.manifest.v1+json" } else { "application/octet-stream" };
-            let _ =
-                write!(stream, "HTTP/1.1 {status}\r\nContent-Type: {media}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+            let media = if path.contains("/manifests/") {
+                "application/vnd.oci.image.manifest.v1+json"
+            } else {
+                "application/octet-stream"
+            };
+            let _ = write!(
+                stream,
+                "HTTP/1.1 {status}\r\nContent-Type: {media}\r\nContent-Length: {}\r\n\
+                 Connection: close\r\n\r\n",
+                body.len()
+            );
             let _ = stream.write_all(&body[..sent.min(body.len())]);
         }
     });
@@ -183,7 +213,8 @@ async fn retries_transient_errors() {
     let (config, requested) = (digest(&configuration(&layers)), Mutex::new(BTreeSet::new()));
     let reject = move |path: &str, _| {
         let is_retry = !requested.lock().unwrap().insert(path.to_owned());
-        let status = if path.ends_with(&config) { "503 Service Unavailable" } else { "401 Unauthorized" };
+        let status =
+            if path.ends_with(&config) { "503 Service Unavailable" } else { "401 Unauthorized" };
         (if is_retry { "" } else { status }, Vec::new(), UNLIMITED)
     };
     let (address, _) = server(&source, manifest, Box::new(reject));
@@ -197,7 +228,8 @@ async fn retries_transient_errors() {
 async fn collects_garbage_after_tag_moves() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
-    let [old, new] = ["1", "2"].map(|text| layout(&source, None, &[layer(&[file("etc/one", text)])], Compression::Gzip));
+    let [old, new] = ["1", "2"]
+        .map(|text| layout(&source, None, &[layer(&[file("etc/one", text)])], Compression::Gzip));
     let new = std::fs::read(source.join("blobs/sha256").join(&new[7..])).unwrap();
     let moved = Arc::new(AtomicBool::new(false));
     let has_moved = moved.clone();
@@ -223,7 +255,9 @@ async fn collects_garbage_after_tag_moves() {
     assert!(!before.layers[0].exists() && after.layers[0].exists());
     // The guard also makes `remove_if_idle` a no-op.
     let guard = store.content.lock_for_adding().unwrap();
-    assert!(!store.remove_if_idle(&after.id).await.unwrap() && store.list().await.unwrap().len() == 1);
+    assert!(
+        !store.remove_if_idle(&after.id).await.unwrap() && store.list().await.unwrap().len() == 1
+    );
     drop(guard);
     assert!(store.remove_if_idle(&after.id).await.unwrap() && !after.layers[0].exists());
 }
@@ -233,7 +267,8 @@ async fn corrupt_image_is_absent_until_pulled_again() {
     let work = tempfile::tempdir().unwrap();
     let (source, root) = (work.path().join("l"), work.path().join("store"));
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
-    let (address, _) = server(&source, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
+    let (address, _) =
+        server(&source, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
     let (store, reference) = (ImageStore::open(&root).unwrap(), format!("{address}/a:1"));
     let image = store.pull(&reference).await.unwrap();
     assert!(store.get(&reference).await.unwrap().is_some());

@@ -1,11 +1,15 @@
 //! Tests for import formats, the reference index, removal and corruption.
 
-use super::builder::*;
-use crate::{Error, ImageStore, limits::UnpackLimits};
 use std::{os::unix::fs::PermissionsExt, path::Path};
 
+use super::builder::*;
+use crate::{Error, ImageStore, limits::UnpackLimits};
+
 fn two_layers() -> Vec<Vec<u8>> {
-    vec![layer(&[file("etc/one", "1"), file("etc/two", "2")]), layer(&[file("etc/.wh.one", ""), file("etc/three", "3")])]
+    vec![
+        layer(&[file("etc/one", "1"), file("etc/two", "2")]),
+        layer(&[file("etc/.wh.one", ""), file("etc/three", "3")]),
+    ]
 }
 
 fn count(directory: &Path) -> usize {
@@ -35,7 +39,10 @@ async fn every_form_gives_the_same_image() {
             assert_eq!(image.layers.len(), 2);
             assert_eq!(std::fs::read_to_string(image.layers[1].join("etc/three")).unwrap(), "3");
             assert_eq!(image.config.entrypoint, ["/bin/e"]);
-            assert_eq!((image.config.user.as_str(), image.config.stop_signal.as_deref()), ("1:2", Some("SIGINT")));
+            assert_eq!(
+                (image.config.user.as_str(), image.config.stop_signal.as_deref()),
+                ("1:2", Some("SIGINT"))
+            );
             assert_eq!(store.get(&image.id).await.unwrap().unwrap().id, image.id);
             assert_eq!(store.get(&image.id[7..20]).await.unwrap().unwrap().id, image.id);
             assert!(store.get("other").await.unwrap().is_none());
@@ -64,10 +71,18 @@ async fn docker_archives() {
     assert_eq!(images[0].references, ["docker.io/library/perl:5", "docker.io/library/perl:latest"]);
     // Both tags are one image; removing one keeps the other.
     store.remove("perl:5").await.unwrap();
-    assert_eq!(store.get("perl").await.unwrap().unwrap().references, ["docker.io/library/perl:latest"]);
+    assert_eq!(
+        store.get("perl").await.unwrap().unwrap().references,
+        ["docker.io/library/perl:latest"]
+    );
     store.remove(&images[0].id).await.unwrap();
     assert!(store.list().await.unwrap().is_empty());
-    assert_eq!(count(&store.root.join("blobs/sha256")) + count(&store.root.join("layers")) + count(&store.root.join("tmp")), 0);
+    assert_eq!(
+        count(&store.root.join("blobs/sha256"))
+            + count(&store.root.join("layers"))
+            + count(&store.root.join("tmp")),
+        0
+    );
     assert!(matches!(store.remove("perl").await, Err(Error::NotFound(_))));
 }
 
@@ -96,7 +111,8 @@ async fn deduplicates_repeated_layers() {
     let layers = [empty.clone(), one.clone(), empty.clone(), two, one, empty];
     layout(&work.path().join("l"), Some("x.example/a:1"), &layers, Compression::Gzip);
     let image = store.import(&work.path().join("l"), None).await.unwrap().remove(0);
-    let contents: Vec<Option<String>> = image.layers.iter().map(|layer| std::fs::read_to_string(layer.join("x")).ok()).collect();
+    let contents: Vec<Option<String>> =
+        image.layers.iter().map(|layer| std::fs::read_to_string(layer.join("x")).ok()).collect();
     assert_eq!(contents, [Some("2".to_owned()), Some("1".to_owned()), None]);
 }
 
@@ -175,10 +191,26 @@ async fn layer_with_implicit_directories_is_keyed_by_chain() {
 async fn rejects_corrupt_layouts_without_leftovers() {
     type Damage = fn(&Path, &str);
     let cases: Vec<(&str, Damage, &str)> = vec![
-        ("a changed layer", |d, _| corrupt_blob(d, |b| b.len() > 1000, |b| b[600] ^= 1), "digest mismatch"),
-        ("a truncated layer", |d, _| corrupt_blob(d, |b| b.len() > 1000, |b| b.truncate(700)), "digest mismatch"),
-        ("a missing manifest", |d, m| std::fs::remove_file(d.join("blobs/sha256").join(&m[7..])).unwrap(), "lacks blobs/sha256"),
-        ("no layout", |d, _| std::fs::remove_file(d.join("index.json")).unwrap(), "neither an OCI layout"),
+        (
+            "a changed layer",
+            |d, _| corrupt_blob(d, |b| b.len() > 1000, |b| b[600] ^= 1),
+            "digest mismatch",
+        ),
+        (
+            "a truncated layer",
+            |d, _| corrupt_blob(d, |b| b.len() > 1000, |b| b.truncate(700)),
+            "digest mismatch",
+        ),
+        (
+            "a missing manifest",
+            |d, m| std::fs::remove_file(d.join("blobs/sha256").join(&m[7..])).unwrap(),
+            "lacks blobs/sha256",
+        ),
+        (
+            "no layout",
+            |d, _| std::fs::remove_file(d.join("index.json")).unwrap(),
+            "neither an OCI layout",
+        ),
         (
             "index.json is a link out",
             |d, _| {
@@ -190,14 +222,19 @@ async fn rejects_corrupt_layouts_without_leftovers() {
         (
             "a path as digest",
             |d, _| {
-                std::fs::write(d.join("index.json"), r#"{"manifests":[{"digest":"sha256:../../../x","size":1}]}"#).unwrap();
+                std::fs::write(
+                    d.join("index.json"),
+                    r#"{"manifests":[{"digest":"sha256:../../../x","size":1}]}"#,
+                )
+                .unwrap();
             },
             "64 hexadecimal",
         ),
     ];
     for (name, damage, expected) in cases {
         let work = tempfile::tempdir().unwrap();
-        let manifest = layout(&work.path().join("l"), Some("perl:x"), &two_layers(), Compression::Plain);
+        let manifest =
+            layout(&work.path().join("l"), Some("perl:x"), &two_layers(), Compression::Plain);
         damage(&work.path().join("l"), &manifest);
         let store = ImageStore::open(&work.path().join("store")).unwrap();
         let error = store.import(&work.path().join("l"), None).await.unwrap_err().to_string();
@@ -228,10 +265,12 @@ async fn rejects_diff_id_mismatch() {
     let source = work.path().join("l");
     layout(&source, Some("perl:x"), &layers, Compression::Gzip);
     let config = configuration(&others);
-    let index: serde_json::Value = serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
+    let index: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
     let blob_path = |digest: &str| source.join("blobs/sha256").join(&digest[7..]);
     let old = index["manifests"][0]["digest"].as_str().unwrap();
-    let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(blob_path(old)).unwrap()).unwrap();
+    let mut manifest: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(blob_path(old)).unwrap()).unwrap();
     manifest["config"]["digest"] = digest(&config).into();
     manifest["config"]["size"] = config.len().into();
     let bytes = serde_json::to_vec(&manifest).unwrap();
@@ -239,7 +278,14 @@ async fn rejects_diff_id_mismatch() {
     std::fs::write(blob_path(&digest(&bytes)), &bytes).unwrap();
     std::fs::write(
         source.join("index.json"),
-        serde_json::json!({"manifests": [{"digest": digest(&bytes), "size": bytes.len(), "annotations": {"io.containerd.image.name": "perl"}}]}).to_string(),
+        serde_json::json!({
+            "manifests": [{
+                "digest": digest(&bytes),
+                "size": bytes.len(),
+                "annotations": {"io.containerd.image.name": "perl"},
+            }],
+        })
+        .to_string(),
     )
     .unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();
@@ -251,9 +297,15 @@ async fn rejects_diff_id_mismatch() {
 #[tokio::test]
 async fn enforces_size_limit_and_removes_leftovers() {
     let work = tempfile::tempdir().unwrap();
-    layout(&work.path().join("l"), Some("perl:x"), &[layer(&[file("zeros", &"0".repeat(1 << 20))])], Compression::Gzip);
+    layout(
+        &work.path().join("l"),
+        Some("perl:x"),
+        &[layer(&[file("zeros", &"0".repeat(1 << 20))])],
+        Compression::Gzip,
+    );
     let root = work.path().join("store");
-    let store = ImageStore::open_with_limits(&root, UnpackLimits { bytes: 1 << 19, entries: 10 }).unwrap();
+    let store =
+        ImageStore::open_with_limits(&root, UnpackLimits { bytes: 1 << 19, entries: 10 }).unwrap();
     let error = store.import(&work.path().join("l"), None).await.unwrap_err().to_string();
     assert!(error.contains("more than 524288 bytes"), "{error}");
     // Simulate the leftovers of a killed import.
@@ -278,7 +330,10 @@ async fn concurrent_imports() {
         .collect();
     // A second store object on the same directory stands for a second process.
     let second = ImageStore::open(&store.root).unwrap();
-    let imports = paths.iter().enumerate().map(|(n, p)| if n % 2 == 0 { store.import(p, None) } else { second.import(p, None) });
+    let imports = paths
+        .iter()
+        .enumerate()
+        .map(|(n, p)| if n % 2 == 0 { store.import(p, None) } else { second.import(p, None) });
     for result in futures::future::join_all(imports).await {
         result.unwrap();
     }
@@ -291,8 +346,13 @@ async fn skips_attestations() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("layout");
     let subject = layout(&source, Some("example.com/perl:5"), &two_layers(), Compression::Plain);
-    let mut index: serde_json::Value = serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
-    let attestation = serde_json::json!({"digest": digest(b"{}"), "size": 2, "annotations": {"io.containerd.manifest.subject": subject}});
+    let mut index: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
+    let attestation = serde_json::json!({
+        "digest": digest(b"{}"),
+        "size": 2,
+        "annotations": {"io.containerd.manifest.subject": subject},
+    });
     index["manifests"].as_array_mut().unwrap().push(attestation);
     std::fs::write(source.join("index.json"), index.to_string()).unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();

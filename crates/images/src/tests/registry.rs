@@ -1,8 +1,6 @@
 //! Tests pulls from a real registry (Debian's docker-registry) and from unreachable or misbehaving
 //! ones.
 
-use super::builder::*;
-use crate::{Error, ImageStore};
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
@@ -13,6 +11,9 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
 };
+
+use super::builder::*;
+use crate::{Error, ImageStore};
 
 pub(super) struct Registry {
     process: Child,
@@ -38,12 +39,19 @@ pub(super) fn start_with(extra_config: &str) -> Registry {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = format!("127.0.0.1:{port}");
     let config = format!(
-        "version: 0.1\nlog:\n  level: info\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{extra_config}",
+        "version: 0.1\nlog:\n  level: info\nstorage:\n  filesystem:\n    rootdirectory: {}\n\
+         http:\n  addr: {address}\n{extra_config}",
         directory.path().join("data").display()
     );
     let path = directory.path().join("config.yml");
     std::fs::write(&path, config).unwrap();
-    let mut process = Command::new("docker-registry").arg("serve").arg(&path).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut process = Command::new("docker-registry")
+        .arg("serve")
+        .arg(&path)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
     while let Some(Ok(line)) = lines.next() {
         if line.contains("listening on") {
@@ -61,8 +69,13 @@ pub(super) const BASIC: &str = "Basic cm9ib3Q6c2VjcmV0";
 
 fn request(address: &str, head: &str, body: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    write!(stream, "{head}\r\nHost: {address}\r\nAuthorization: {BASIC}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len())
-        .unwrap();
+    write!(
+        stream,
+        "{head}\r\nHost: {address}\r\nAuthorization: {BASIC}\r\nConnection: close\r\n\
+         Content-Length: {}\r\n\r\n",
+        body.len()
+    )
+    .unwrap();
     stream.write_all(body).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -77,17 +90,26 @@ pub(super) fn push(address: &str, repository: &str, tag: &str, layout: &Path, ma
         if digest == manifest {
             continue;
         }
-        let response = request(address, &format!("POST /v2/{repository}/blobs/uploads/ HTTP/1.1"), b"");
-        let location = response.lines().find_map(|l| l.strip_prefix("Location: ")).unwrap().trim().to_string();
-        let path = location.split_once(address).map_or(location.as_str(), |(_, path)| path).to_string();
+        let response =
+            request(address, &format!("POST /v2/{repository}/blobs/uploads/ HTTP/1.1"), b"");
+        let location =
+            response.lines().find_map(|l| l.strip_prefix("Location: ")).unwrap().trim().to_string();
+        let path =
+            location.split_once(address).map_or(location.as_str(), |(_, path)| path).to_string();
         let join = if path.contains('?') { '&' } else { '?' };
-        let head = format!("PUT {path}{join}digest={digest} HTTP/1.1\r\nContent-Type: application/octet-stream");
+        let head = format!(
+            "PUT {path}{join}digest={digest} HTTP/1.1\r\nContent-Type: application/octet-stream"
+        );
         let response = request(address, &head, &std::fs::read(entry.path()).unwrap());
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
     let bytes = std::fs::read(layout.join("blobs/sha256").join(&manifest[7..])).unwrap();
     let media = "application/vnd.oci.image.manifest.v1+json";
-    let response = request(address, &format!("PUT /v2/{repository}/manifests/{tag} HTTP/1.1\r\nContent-Type: {media}"), &bytes);
+    let response = request(
+        address,
+        &format!("PUT /v2/{repository}/manifests/{tag} HTTP/1.1\r\nContent-Type: {media}"),
+        &bytes,
+    );
     assert!(response.starts_with("HTTP/1.1 201"), "{response}");
 }
 
@@ -116,20 +138,40 @@ async fn pulls_from_a_registry() {
     assert_eq!(store.pull(&by_digest).await.unwrap().id, image.id);
 
     // Importing the same content under another name must not stop the tag from being refreshed.
-    assert_eq!(store.import(&source, Some("backup:1")).await.unwrap()[0].references, ["docker.io/library/backup:1"]);
+    assert_eq!(
+        store.import(&source, Some("backup:1")).await.unwrap()[0].references,
+        ["docker.io/library/backup:1"]
+    );
     assert!(store.get(&reference).await.unwrap().unwrap().pulled);
     assert!(!store.get("backup:1").await.unwrap().unwrap().pulled);
-    assert!(!store.list().await.unwrap()[0].pulled, "garbage collection must keep the imported name");
+    assert!(
+        !store.list().await.unwrap()[0].pulled,
+        "garbage collection must keep the imported name"
+    );
     store.remove("backup:1").await.unwrap();
 
     for (name, requested, expected) in [
         ("no such tag", format!("{}/team/perl:6", registry.address), "not found in the registry"),
-        ("no such repository", format!("{}/team/none:6", registry.address), "not found in the registry"),
-        ("no such digest", format!("{}/team/perl@{}", registry.address, digest(b"other")), "not found in the registry"),
+        (
+            "no such repository",
+            format!("{}/team/none:6", registry.address),
+            "not found in the registry",
+        ),
+        (
+            "no such digest",
+            format!("{}/team/perl@{}", registry.address, digest(b"other")),
+            "not found in the registry",
+        ),
     ] {
         let error = store.pull(&requested).await.unwrap_err();
         assert!(
-            matches!(&error, Error::Pull { reference, message } if *reference == requested && message.contains(expected)),
+            matches!(
+                &error,
+                Error::Pull {
+                    reference,
+                    message
+                } if *reference == requested && message.contains(expected)
+            ),
             "{name}: {error}"
         );
     }
@@ -165,7 +207,10 @@ fn serve_static(responses: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc
             while reader.read_line(&mut line).is_ok_and(|n| n > 2) {
                 line.clear();
             }
-            let (path, only_head) = (first.split(' ').nth(1).unwrap_or_default().to_string(), first.starts_with("HEAD"));
+            let (path, only_head) = (
+                first.split(' ').nth(1).unwrap_or_default().to_string(),
+                first.starts_with("HEAD"),
+            );
             if path.contains("/manifests/") && !only_head {
                 counter.fetch_add(1, Ordering::SeqCst);
             }
@@ -174,7 +219,10 @@ fn serve_static(responses: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc
                 None => ("404 Not Found", "text/plain", vec![]),
             };
             let (length, digest) = (body.len(), digest(&body));
-            let head = format!("HTTP/1.1 {status}\r\nContent-Type: {media}\r\nContent-Length: {length}\r\nDocker-Content-Digest: {digest}");
+            let head = format!(
+                "HTTP/1.1 {status}\r\nContent-Type: {media}\r\nContent-Length: {length}\r\n\
+                 Docker-Content-Digest: {digest}"
+            );
             let _ = write!(stream, "{head}\r\nConnection: close\r\n\r\n");
             let _ = stream.write_all(&body[..if only_head { 0 } else { length }]);
         }
@@ -191,11 +239,22 @@ async fn deduplicates_concurrent_pulls() {
     let mut responses: Vec<(String, &'static str, Vec<u8>)> = vec![];
     for entry in std::fs::read_dir(source.join("blobs/sha256")).unwrap() {
         let entry = entry.unwrap();
-        let (hex, bytes) = (entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path()).unwrap());
+        let (hex, bytes) = (
+            entry.file_name().to_string_lossy().into_owned(),
+            std::fs::read(entry.path()).unwrap(),
+        );
         if manifest.ends_with(&hex) {
-            responses.push(("/v2/a/manifests/1".into(), "application/vnd.oci.image.manifest.v1+json", bytes));
+            responses.push((
+                "/v2/a/manifests/1".into(),
+                "application/vnd.oci.image.manifest.v1+json",
+                bytes,
+            ));
         } else {
-            responses.push((format!("/v2/a/blobs/sha256:{hex}"), "application/octet-stream", bytes));
+            responses.push((
+                format!("/v2/a/blobs/sha256:{hex}"),
+                "application/octet-stream",
+                bytes,
+            ));
         }
     }
     let (address, manifests) = serve_static(responses);
@@ -220,16 +279,55 @@ async fn digest_mismatch_leaves_no_content() {
     let media = "application/vnd.oci.image.manifest.v1+json";
     let mut changed = layers[0].clone();
     changed[600] ^= 1;
-    let blob = |bytes: &[u8], content: &[u8]| (format!("/v2/a/blobs/{}", digest(bytes)), "application/octet-stream", content.to_vec());
-    let manifest_route = |version: &str, body: &[u8]| (format!("/v2/a/manifests/{version}"), media, body.to_vec());
+    let blob = |bytes: &[u8], content: &[u8]| {
+        (format!("/v2/a/blobs/{}", digest(bytes)), "application/octet-stream", content.to_vec())
+    };
+    let manifest_route =
+        |version: &str, body: &[u8]| (format!("/v2/a/manifests/{version}"), media, body.to_vec());
     let by_digest = format!("a@{manifest_digest}");
     type Route = (String, &'static str, Vec<u8>);
     let cases: Vec<(&str, &str, Vec<Route>)> = vec![
-        ("a changed layer", "a:1", vec![manifest_route("1", &manifest), blob(&config, &config), blob(&layers[0], &changed)]),
-        ("a truncated layer", "a:1", vec![manifest_route("1", &manifest), blob(&config, &config), blob(&layers[0], &layers[0][..700])]),
-        ("a longer layer", "a:1", vec![manifest_route("1", &manifest), blob(&config, &config), blob(&layers[0], &layers[0].repeat(2))]),
-        ("a changed configuration", "a:1", vec![manifest_route("1", &manifest), blob(&config, b"{}"), blob(&layers[0], &layers[0])]),
-        ("another manifest", &by_digest, vec![manifest_route(&manifest_digest, b"{\"schemaVersion\":2}")]),
+        (
+            "a changed layer",
+            "a:1",
+            vec![
+                manifest_route("1", &manifest),
+                blob(&config, &config),
+                blob(&layers[0], &changed),
+            ],
+        ),
+        (
+            "a truncated layer",
+            "a:1",
+            vec![
+                manifest_route("1", &manifest),
+                blob(&config, &config),
+                blob(&layers[0], &layers[0][..700]),
+            ],
+        ),
+        (
+            "a longer layer",
+            "a:1",
+            vec![
+                manifest_route("1", &manifest),
+                blob(&config, &config),
+                blob(&layers[0], &layers[0].repeat(2)),
+            ],
+        ),
+        (
+            "a changed configuration",
+            "a:1",
+            vec![
+                manifest_route("1", &manifest),
+                blob(&config, b"{}"),
+                blob(&layers[0], &layers[0]),
+            ],
+        ),
+        (
+            "another manifest",
+            &by_digest,
+            vec![manifest_route(&manifest_digest, b"{\"schemaVersion\":2}")],
+        ),
     ];
     for (name, reference, responses) in cases {
         let (address, _) = serve_static(responses);

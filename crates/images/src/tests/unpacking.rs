@@ -1,23 +1,30 @@
 //! Tests for layer unpacking, including malicious archives.
 
-use super::builder::*;
-use crate::Error;
-use crate::layers::unpack::{Purpose, unpack};
-use crate::limits::UnpackLimits;
 use std::{
     os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
     path::Path,
+};
+
+use super::builder::*;
+use crate::{
+    Error,
+    layers::unpack::{Purpose, unpack},
+    limits::UnpackLimits,
 };
 
 fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-fn unpack_to_temp(entries: &[Entry], limits: UnpackLimits) -> (tempfile::TempDir, Result<crate::layers::unpack::Unpacked, Error>) {
+fn unpack_to_temp(
+    entries: &[Entry],
+    limits: UnpackLimits,
+) -> (tempfile::TempDir, Result<crate::layers::unpack::Unpacked, Error>) {
     // Nest the layer root two levels deep so that an escape is observable.
     let outer = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(outer.path().join("a/fs")).unwrap();
-    let result = unpack(&layer(entries)[..], &outer.path().join("a/fs"), Purpose::Layer, &[], limits);
+    let result =
+        unpack(&layer(entries)[..], &outer.path().join("a/fs"), Purpose::Layer, &[], limits);
     (outer, result)
 }
 
@@ -33,11 +40,18 @@ fn is_whiteout(path: &Path) -> bool {
 
 #[test]
 fn a_pipe_has_its_owner_and_mode() {
-    let (outer, result) =
-        unpack_to_temp(&[Entry { kind: tar::EntryType::Fifo, mode: 0o622, uid: 7, ..file("pipe", "") }], UnpackLimits::default());
+    let (outer, result) = unpack_to_temp(
+        &[Entry { kind: tar::EntryType::Fifo, mode: 0o622, uid: 7, ..file("pipe", "") }],
+        UnpackLimits::default(),
+    );
     result.unwrap();
     let pipe = outer.path().join("a/fs/pipe").metadata().unwrap();
-    assert!(pipe.file_type().is_fifo() && pipe.mode() & 0o777 == 0o622 && (pipe.uid() == 7 || !is_root()), "{pipe:?}");
+    assert!(
+        pipe.file_type().is_fifo()
+            && pipe.mode() & 0o777 == 0o622
+            && (pipe.uid() == 7 || !is_root()),
+        "{pipe:?}"
+    );
 }
 
 #[test]
@@ -78,7 +92,10 @@ fn files_links_modes_and_attributes() {
     }
     let mut value = [0u8; 16];
     assert_eq!(rustix::fs::getxattr(root.join("usr/bin/su"), "user.note", &mut value[..]), Ok(5));
-    assert!(rustix::fs::getxattr(root.join("usr/bin/su"), "trusted.overlay.redirect", &mut value[..]).is_err());
+    assert!(
+        rustix::fs::getxattr(root.join("usr/bin/su"), "trusted.overlay.redirect", &mut value[..])
+            .is_err()
+    );
     assert_eq!(std::fs::read_to_string(root.join("usr/bin/through-link")).unwrap(), "y");
     assert_eq!(std::fs::read_link(root.join("absolute")).unwrap(), Path::new("/etc/passwd"));
     assert_eq!(root.join("tmp").metadata().unwrap().permissions().mode() & 0o7777, 0o1777);
@@ -124,7 +141,11 @@ fn rejects_malicious_layers() {
     let cases: Vec<(&str, Vec<Entry>, &str)> = vec![
         ("hard link with dot dot", vec![hard_link("h", "../secret")], "not in the same layer"),
         ("absolute hard link", vec![hard_link("h", "/etc/passwd")], "not in the same layer"),
-        ("hard link through a link", vec![symlink("l", "../.."), hard_link("h", "l/secret")], "not in the same layer"),
+        (
+            "hard link through a link",
+            vec![symlink("l", "../.."), hard_link("h", "l/secret")],
+            "not in the same layer",
+        ),
         ("hard link to nothing", vec![hard_link("h", "nothing")], "not in the same layer"),
         ("hard link to a directory", vec![directory("d"), hard_link("h", "d")], "a directory"),
         ("whiteout of dot dot", vec![file("d/.wh...", "")], "invalid whiteout"),
@@ -141,9 +162,16 @@ fn rejects_malicious_layers() {
         std::fs::write(outer.path().join("secret"), "s").unwrap();
         let message = result.map(|_| ()).unwrap_err().to_string();
         assert!(message.contains(expected), "{name}: {message}");
-        assert!(!outer.path().join("evil").exists() && !Path::new("/tmp/evil").exists(), "{name} escaped");
+        assert!(
+            !outer.path().join("evil").exists() && !Path::new("/tmp/evil").exists(),
+            "{name} escaped"
+        );
         assert!(!is_opaque(outer.path()), "{name} marked a directory outside");
-        assert_eq!(outer.path().join("secret").metadata().unwrap().nlink(), 1, "{name} linked a file outside");
+        assert_eq!(
+            outer.path().join("secret").metadata().unwrap().nlink(),
+            1,
+            "{name} linked a file outside"
+        );
     }
 }
 
@@ -194,21 +222,41 @@ fn implicit_directories_inherit_attributes() {
     let explicit_dir = |path: &str, mode: u32, uid: u64| Entry { mode, uid, ..directory(path) };
     let mut data = explicit_dir("data", 0o777, 7);
     data.xattrs = vec![("user.note".into(), b"hello".to_vec())];
-    let lowest =
-        [explicit_dir("tmp", 0o1777, 0), data, explicit_dir("data/in", 0o700, 7), explicit_dir("gone", 0o777, 0), explicit_dir("new", 0o777, 0)];
+    let lowest = [
+        explicit_dir("tmp", 0o1777, 0),
+        data,
+        explicit_dir("data/in", 0o700, 7),
+        explicit_dir("gone", 0o777, 0),
+        explicit_dir("new", 0o777, 0),
+    ];
     let (first, result) = unpack_to_temp(&lowest, UnpackLimits::default());
     assert!(!result.unwrap().depends_on_lower);
     // This layer shadows entries of the first.
-    let (second, result) = unpack_to_temp(&[file(".wh.gone", ""), explicit_dir("new", 0o750, 0)], UnpackLimits::default());
+    let (second, result) = unpack_to_temp(
+        &[file(".wh.gone", ""), explicit_dir("new", 0o750, 0)],
+        UnpackLimits::default(),
+    );
     assert!(!result.unwrap().depends_on_lower);
     let lower = [first.path().join("a/fs"), second.path().join("a/fs")];
-    let upper = layer(&[file("tmp/foo", "x"), file("data/in/.wh.old", ""), file("gone/x", ""), file("new/x", ""), file("none/x", "")]);
+    let upper = layer(&[
+        file("tmp/foo", "x"),
+        file("data/in/.wh.old", ""),
+        file("gone/x", ""),
+        file("new/x", ""),
+        file("none/x", ""),
+    ]);
     let target = tempfile::tempdir().unwrap();
-    let unpacked = unpack(&upper[..], target.path(), Purpose::Layer, &lower, UnpackLimits::default()).unwrap();
+    let unpacked =
+        unpack(&upper[..], target.path(), Purpose::Layer, &lower, UnpackLimits::default()).unwrap();
     assert!(unpacked.depends_on_lower);
-    for (path, mode, uid) in
-        [("tmp", 0o1777, 0), ("data", 0o777, 7), ("data/in", 0o700, 7), ("gone", 0o755, 0), ("new", 0o750, 0), ("none", 0o755, 0)]
-    {
+    for (path, mode, uid) in [
+        ("tmp", 0o1777, 0),
+        ("data", 0o777, 7),
+        ("data/in", 0o700, 7),
+        ("gone", 0o755, 0),
+        ("new", 0o750, 0),
+        ("none", 0o755, 0),
+    ] {
         let found = target.path().join(path).metadata().unwrap();
         assert_eq!(found.permissions().mode() & 0o7777, mode, "{path}");
         if is_root() {
@@ -216,7 +264,10 @@ fn implicit_directories_inherit_attributes() {
         }
     }
     let mut value = [0u8; 16];
-    assert_eq!(rustix::fs::getxattr(target.path().join("data"), "user.note", &mut value[..]), Ok(5));
+    assert_eq!(
+        rustix::fs::getxattr(target.path().join("data"), "user.note", &mut value[..]),
+        Ok(5)
+    );
 }
 
 /// Builds a 3 MiB sparse file with `hello` at offset 1 MiB, in GNU tar's PAX or native format.
@@ -229,9 +280,14 @@ fn sparse_archive(pax: bool, major: &str) -> Vec<u8> {
     let name = if pax { "d/GNUSparseFile.1/f" } else { "d/f" };
     if pax {
         let size = SIZE.to_string();
-        let records = [("major", major), ("minor", "0"), ("name", "d/f"), ("realsize", size.as_str())];
+        let records =
+            [("major", major), ("minor", "0"), ("name", "d/f"), ("realsize", size.as_str())];
         let records = records.map(|(key, value)| (format!("GNU.sparse.{key}"), value));
-        builder.append_pax_extensions(records.iter().map(|(key, value)| (key.as_str(), value.as_bytes()))).unwrap();
+        builder
+            .append_pax_extensions(
+                records.iter().map(|(key, value)| (key.as_str(), value.as_bytes())),
+            )
+            .unwrap();
         data = format!("2\n{}\n5\n{SIZE}\n0\n", 1 << 20).into_bytes();
         data.resize(512, 0);
     } else {
@@ -268,11 +324,21 @@ fn holes_are_preserved_and_count_towards_limit() {
         assert_eq!(std::fs::read_dir(target.path().join("d")).unwrap().count(), 1, "pax: {pax}");
         let target = tempfile::tempdir().unwrap();
         let limits = UnpackLimits { bytes: 1 << 20, entries: 10 };
-        let error = unpack(&archive[..], target.path(), Purpose::Layer, &[], limits).unwrap_err().to_string();
+        let error = unpack(&archive[..], target.path(), Purpose::Layer, &[], limits)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("more than 1048576 bytes"), "pax: {pax}: {error}");
     }
     let target = tempfile::tempdir().unwrap();
-    let error = unpack(&sparse_archive(true, "2")[..], target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err().to_string();
+    let error = unpack(
+        &sparse_archive(true, "2")[..],
+        target.path(),
+        Purpose::Layer,
+        &[],
+        UnpackLimits::default(),
+    )
+    .unwrap_err()
+    .to_string();
     assert!(error.contains("d/GNUSparseFile.1/f") && error.contains("not supported"), "{error}");
 }
 
@@ -292,9 +358,13 @@ fn a_final_link_is_replaced_and_not_written_through() {
 #[test]
 fn damaged_archives_are_an_error() {
     let archive = layer(&[file("f", &"x".repeat(5000))]);
-    for (name, bytes) in [("cut", &archive[..2000]), ("no tar", &b"this is not a tar archive, but it is long enough".repeat(40)[..])] {
+    for (name, bytes) in [
+        ("cut", &archive[..2000]),
+        ("no tar", &b"this is not a tar archive, but it is long enough".repeat(40)[..]),
+    ] {
         let target = tempfile::tempdir().unwrap();
-        let error = unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err();
+        let error =
+            unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err();
         assert!(matches!(error, Error::Invalid(_)), "{name}: {error}");
     }
 }
@@ -308,18 +378,26 @@ fn header_limit_applies_to_names_but_not_content() {
     header.set_cksum();
     let target = tempfile::tempdir().unwrap();
     let archive = header.as_bytes().chain(std::io::repeat(b'a'));
-    let error = unpack(archive, target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err().to_string();
+    let error = unpack(archive, target.path(), Purpose::Layer, &[], UnpackLimits::default())
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("bytes of names and attributes"), "{error}");
     // A whiteout's unread content must not count as header bytes.
     let large = "x".repeat(crate::limits::MAX_ENTRY_HEADER_BYTES as usize + 1);
-    unpack_to_temp(&[file("large", &large), file(".wh.gone", &large), file("last", "x")], UnpackLimits::default()).1.unwrap();
+    unpack_to_temp(
+        &[file("large", &large), file(".wh.gone", &large), file("last", "x")],
+        UnpackLimits::default(),
+    )
+    .1
+    .unwrap();
 }
 
 #[test]
 fn accepts_archives_that_go_accepts() {
     let unpacked = |bytes: &[u8]| {
         let target = tempfile::tempdir().unwrap();
-        let result = unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).ok()?;
+        let result =
+            unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).ok()?;
         assert_eq!(result.digest, digest(bytes));
         std::fs::read_to_string(target.path().join("a/b")).ok()
     };
@@ -329,10 +407,18 @@ fn accepts_archives_that_go_accepts() {
     blank.set_mode(0o755);
     blank.set_cksum();
     let archive = layer(&[file("a/b", "text")]);
-    assert_eq!(unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(), Some("text"), "blank size and owner");
+    assert_eq!(
+        unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(),
+        Some("text"),
+        "blank size and owner"
+    );
     blank.set_size(1024);
     blank.set_cksum();
-    assert_eq!(unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(), Some("text"), "a size without content");
+    assert_eq!(
+        unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(),
+        Some("text"),
+        "a size without content"
+    );
     assert_eq!(unpacked(&archive[..516]).as_deref(), Some("text"), "no padding");
     assert_eq!(unpacked(&archive[..515]), None, "a byte is missing");
 }
@@ -352,7 +438,11 @@ fn unusual_entries_are_unpacked_as_by_containerd() {
     );
     result.unwrap();
     let root = outer.path().join("a/fs");
-    assert!(root.join("above").is_file() && root.join("higher").is_file() && is_whiteout(&root.join("deleted")));
+    assert!(
+        root.join("above").is_file()
+            && root.join("higher").is_file()
+            && is_whiteout(&root.join("deleted"))
+    );
     assert!(!outer.path().join("a/above").exists() && !outer.path().join("higher").exists());
     assert_eq!(root.join("old-style/program").metadata().unwrap().mode() & 0o777, 0o755);
 }
@@ -365,16 +455,38 @@ fn pax_archives_of_gnu_tar_keep_holes_acls_and_newlines() {
     let original = std::fs::File::create(source.path().join(&name)).unwrap();
     original.write_all_at(b"hello", 1 << 20).unwrap();
     // Grants read access to UID 10, which is a newline.
-    let acl = hex::decode("0200000001000600ffffffff020004000a00000004000000ffffffff10000400ffffffff20000000ffffffff").unwrap();
+    let acl = hex::decode(
+        "0200000001000600ffffffff020004000a00000004000000ffffffff10000400ffffffff20000000ffffffff",
+    )
+    .unwrap();
     let attributes = [("user.binary", &b"1\n\n2"[..]), ("system.posix_acl_access", &acl)];
     for (attribute, value) in attributes {
-        rustix::fs::fsetxattr(&original, attribute, value, rustix::fs::XattrFlags::empty()).unwrap();
+        rustix::fs::fsetxattr(&original, attribute, value, rustix::fs::XattrFlags::empty())
+            .unwrap();
     }
     for version in ["0.0", "0.1", "1.0"] {
-        let arguments = ["-cS", "--format=pax", "--xattrs", "--xattrs-include=*", "--sparse-version", version, "."];
-        let archive = std::process::Command::new("tar").args(arguments).current_dir(&source).output().unwrap().stdout;
+        let arguments = [
+            "-cS",
+            "--format=pax",
+            "--xattrs",
+            "--xattrs-include=*",
+            "--sparse-version",
+            version,
+            ".",
+        ];
+        let archive = std::process::Command::new("tar")
+            .args(arguments)
+            .current_dir(&source)
+            .output()
+            .unwrap()
+            .stdout;
         let target = tempfile::tempdir().unwrap();
-        assert_eq!(unpack(&archive[..], target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap().digest, digest(&archive));
+        assert_eq!(
+            unpack(&archive[..], target.path(), Purpose::Layer, &[], UnpackLimits::default())
+                .unwrap()
+                .digest,
+            digest(&archive)
+        );
         let path = target.path().join(&name);
         assert_eq!(&std::fs::read(&path).unwrap()[1 << 20..], b"hello", "{version}");
         for (attribute, expected) in attributes {

@@ -9,10 +9,14 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::host_port::{self, HostPort};
 
-use crate::pod::observed::Rejection;
-use crate::pod::resources::{Requests, pod_requests};
-use crate::pod::spec;
-use crate::pressure::{ranking, state::Pressures};
+use crate::{
+    pod::{
+        observed::Rejection,
+        resources::{Requests, pod_requests},
+        spec,
+    },
+    pressure::{ranking, state::Pressures},
+};
 
 /// Tracks the node's capacity and the resources reserved by admitted Pods.
 #[derive(Debug)]
@@ -34,21 +38,44 @@ struct Reservation {
 
 impl Admission {
     pub fn new(capacity: Requests, max_pods: u32) -> Self {
-        Admission { capacity, max_pods: i64::from(max_pods), admitted: BTreeMap::new(), total: Requests::default() }
+        Admission {
+            capacity,
+            max_pods: i64::from(max_pods),
+            admitted: BTreeMap::new(),
+            total: Requests::default(),
+        }
     }
 
     /// Admits a Pod if it has already started or fits. Returns the rejection otherwise.
-    pub fn admit(&mut self, uid: &str, pod: &Pod, started: bool, pressures: &Pressures) -> Option<Rejection> {
+    pub fn admit(
+        &mut self,
+        uid: &str,
+        pod: &Pod,
+        started: bool,
+        pressures: &Pressures,
+    ) -> Option<Rejection> {
         if spec::has_terminated(pod) || self.admitted.contains_key(uid) {
             return None;
         }
-        let reservation = pod.spec.as_ref().map(|spec| Reservation { requests: pod_requests(spec), ports: host_port::from_spec(spec) }).unwrap_or_default();
+        let reservation = pod
+            .spec
+            .as_ref()
+            .map(|spec| Reservation {
+                requests: pod_requests(spec),
+                ports: host_port::from_spec(spec),
+            })
+            .unwrap_or_default();
         let check_pressure = || {
             let message = ranking::rejection_message(pod, pressures)?;
             Some(Rejection { reason: "Evicted".into(), message })
         };
-        let rejection =
-            if started { None } else { check_pressure().or_else(|| self.check_resources(reservation.requests)).or_else(|| self.check_host_ports(&reservation.ports)) };
+        let rejection = if started {
+            None
+        } else {
+            check_pressure()
+                .or_else(|| self.check_resources(reservation.requests))
+                .or_else(|| self.check_host_ports(&reservation.ports))
+        };
         if rejection.is_none() {
             self.total = self.total.plus(reservation.requests);
             self.admitted.insert(uid.to_owned(), reservation);
@@ -69,19 +96,36 @@ impl Admission {
             ("pods", 1, pods, self.max_pods),
             ("cpu", requested.cpu_millis, self.total.cpu_millis, self.capacity.cpu_millis),
             ("memory", requested.memory_bytes, self.total.memory_bytes, self.capacity.memory_bytes),
-            ("ephemeral-storage", requested.storage_bytes, self.total.storage_bytes, self.capacity.storage_bytes),
+            (
+                "ephemeral-storage",
+                requested.storage_bytes,
+                self.total.storage_bytes,
+                self.capacity.storage_bytes,
+            ),
         ];
         let (name, requested, used, capacity) =
-            rows.into_iter().find(|(_, requested, used, capacity)| *requested > 0 && used.saturating_add(*requested) > *capacity)?;
-        let message = format!("Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}");
+            rows.into_iter().find(|(_, requested, used, capacity)| {
+                *requested > 0 && used.saturating_add(*requested) > *capacity
+            })?;
+        let message = format!(
+            "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, \
+             capacity: {capacity}"
+        );
         Some(Rejection { reason: format!("OutOf{name}"), message })
     }
 
     fn check_host_ports(&self, ports: &[HostPort]) -> Option<Rejection> {
-        let is_taken = |port: &HostPort| self.admitted.values().flat_map(|other| &other.ports).any(|other| other.collides_with(port));
+        let is_taken = |port: &HostPort| {
+            self.admitted
+                .values()
+                .flat_map(|other| &other.ports)
+                .any(|other| other.collides_with(port))
+        };
         ports.iter().any(is_taken).then(|| Rejection {
             reason: "NodePorts".into(),
-            message: "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports".into(),
+            message: "Predicate NodePorts failed: node(s) didn't have free ports for the \
+                 requested pod ports"
+                .into(),
         })
     }
 }
@@ -96,8 +140,11 @@ mod tests {
 
     fn pod(cpu: &str, memory: &str, phase: &str) -> Pod {
         let requests = json!({"requests": {"cpu": cpu, "memory": memory}});
-        piecework_codec::from_value(json!({"spec": {"containers": [{"name": "c", "resources": requests}]}, "status": {"phase": phase}}))
-            .unwrap()
+        piecework_codec::from_value(json!({
+            "spec": {"containers": [{"name": "c", "resources": requests}]},
+            "status": {"phase": phase},
+        }))
+        .unwrap()
     }
 
     #[test]
@@ -105,31 +152,57 @@ mod tests {
         let capacity = Requests { cpu_millis: 2000, memory_bytes: 1 << 30, storage_bytes: 1 << 40 };
         let mut admission = Admission::new(capacity, 3);
         let mut admit = |uid: &str, pod: &Pod, started: bool| {
-            admission.admit(uid, pod, started, &Pressures::new()).map(|rejection| (rejection.reason, rejection.message))
+            admission
+                .admit(uid, pod, started, &Pressures::new())
+                .map(|rejection| (rejection.reason, rejection.message))
         };
         assert_eq!(admit("a", &pod("1500m", "1Mi", "Pending"), false), None);
-        assert_eq!(admit("a", &pod("1500m", "1Mi", "Pending"), false), None, "admission is idempotent");
+        assert_eq!(
+            admit("a", &pod("1500m", "1Mi", "Pending"), false),
+            None,
+            "admission is idempotent"
+        );
         let (reason, message) = admit("b", &pod("1", "1Mi", "Pending"), false).unwrap();
         assert_eq!(reason, "OutOfcpu");
-        assert_eq!(message, "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000");
+        assert_eq!(
+            message,
+            "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000"
+        );
         assert_eq!(admit("c", &pod("0", "2Gi", "Pending"), false).unwrap().0, "OutOfmemory");
-        assert_eq!(admit("d", &pod("9", "9Gi", "Succeeded"), false), None, "finished Pods reserve nothing");
-        assert_eq!(admit("e", &pod("9", "1Mi", "Running"), true), None, "started Pods are always admitted");
+        assert_eq!(
+            admit("d", &pod("9", "9Gi", "Succeeded"), false),
+            None,
+            "finished Pods reserve nothing"
+        );
+        assert_eq!(
+            admit("e", &pod("9", "1Mi", "Running"), true),
+            None,
+            "started Pods are always admitted"
+        );
         assert_eq!(admit("f", &pod("0", "0", "Pending"), false), None, "zero requests always fit");
         assert_eq!(admit("g", &pod("0", "0", "Pending"), false).unwrap().0, "OutOfpods");
         admission.release("e");
         admission.release("a");
         let disk = Pressures::from([Pressure::Disk]);
         let rejection = admission.admit("b", &pod("2", "1Mi", "Pending"), false, &disk).unwrap();
-        assert_eq!((rejection.reason.as_str(), rejection.message.as_str()), ("Evicted", "The node had condition: [DiskPressure]. "));
-        assert_eq!(admission.admit("b", &pod("2", "1Mi", "Pending"), false, &Pressures::new()), None);
+        assert_eq!(
+            (rejection.reason.as_str(), rejection.message.as_str()),
+            ("Evicted", "The node had condition: [DiskPressure]. ")
+        );
+        assert_eq!(
+            admission.admit("b", &pod("2", "1Mi", "Pending"), false, &Pressures::new()),
+            None
+        );
     }
 
     #[test]
     fn rejects_conflicting_host_ports() {
         let pod = |port: &Value, host_network: bool| -> Pod {
             let containers = json!([{"name": "c", "ports": [port]}]);
-            piecework_codec::from_value(json!({"spec": {"containers": containers, "hostNetwork": host_network}})).unwrap()
+            piecework_codec::from_value(
+                json!({"spec": {"containers": containers, "hostNetwork": host_network}}),
+            )
+            .unwrap()
         };
         let plain = json!({"containerPort": 80, "hostPort": 8080});
         // (port of the second Pod, hostNetwork, expected to fit)
@@ -143,14 +216,24 @@ mod tests {
         ];
         for (port, host_network, fits) in cases {
             let mut admission = Admission::new(Requests::default(), 9);
-            let mut admit = |uid: &str, pod: &Pod, started: bool| admission.admit(uid, pod, started, &Pressures::new());
+            let mut admit = |uid: &str, pod: &Pod, started: bool| {
+                admission.admit(uid, pod, started, &Pressures::new())
+            };
             assert_eq!(admit("first", &pod(&plain, false), false), None);
             let second = pod(&port, host_network);
-            assert_eq!(admit("second", &second, false).map(|rejection| rejection.reason), (!fits).then(|| "NodePorts".to_owned()), "{port}");
+            assert_eq!(
+                admit("second", &second, false).map(|rejection| rejection.reason),
+                (!fits).then(|| "NodePorts".to_owned()),
+                "{port}"
+            );
             assert_eq!(admit("runs", &second, true), None, "started Pods are always admitted");
             admission.release("first");
             admission.release("runs");
-            assert_eq!(admission.admit("second", &second, false, &Pressures::new()), None, "{port}");
+            assert_eq!(
+                admission.admit("second", &second, false, &Pressures::new()),
+                None,
+                "{port}"
+            );
         }
     }
 }

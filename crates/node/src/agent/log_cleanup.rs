@@ -52,7 +52,9 @@ mod tests {
             std::fs::write(log_dir(pod).join("main/0.log"), "a line").unwrap();
         }
         let mut removal = LogRemoval::default();
-        ["missing", "kept/main/0.log/no-directory", "first"].into_iter().for_each(|pod| removal.add(log_dir(pod)));
+        ["missing", "kept/main/0.log/no-directory", "first"]
+            .into_iter()
+            .for_each(|pod| removal.add(log_dir(pod)));
         assert!(removal.finish().now_or_never().is_none() && !removal.is_idle());
         removal.add(log_dir("later"));
         removal.finish().await;

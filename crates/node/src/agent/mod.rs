@@ -8,30 +8,39 @@ pub mod admission;
 mod log_cleanup;
 pub mod pod_cache;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use admission::Admission;
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
+use log_cleanup::LogRemoval;
 use piecework_client::informer::{Cache, Delta, Informer};
 use piecework_runtime::SandboxStatus;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
 
-use super::context::Context;
-use super::worker::{WorkerExit, RemainingFiles, Leftovers, Worker};
-use crate::Error;
-use crate::host::disk;
-use crate::host::paths::uid_of_log_directory;
-use crate::limits::SHUTDOWN_OVERRUN;
-use crate::pod::record::Record;
-use crate::pod::resources::Requests;
-use crate::pod::spec::{has_started, has_terminated, is_deleted};
-use crate::pressure::state::Pressures;
-use crate::records;
-use crate::resolve::dns;
-use admission::Admission;
-use log_cleanup::LogRemoval;
+use super::{
+    context::Context,
+    worker::{Leftovers, RemainingFiles, Worker, WorkerExit},
+};
+use crate::{
+    Error,
+    host::{disk, paths::uid_of_log_directory},
+    limits::SHUTDOWN_OVERRUN,
+    pod::{
+        record::Record,
+        resources::Requests,
+        spec::{has_started, has_terminated, is_deleted},
+    },
+    pressure::state::Pressures,
+    records,
+    resolve::dns,
+};
 
 /// Per-Pod state of the agent, keyed by UID.
 struct Agent {
@@ -61,7 +70,8 @@ pub async fn run(
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {
     let on_disk = context.runtime.list().await?;
-    let on_disk: BTreeMap<String, SandboxStatus> = on_disk.into_iter().map(|sandbox| (sandbox.id.clone(), sandbox)).collect();
+    let on_disk: BTreeMap<String, SandboxStatus> =
+        on_disk.into_iter().map(|sandbox| (sandbox.id.clone(), sandbox)).collect();
     // Pods started by a previous agent process are running and need Service networking now.
     let mut needs_network = on_disk.values().any(|sandbox| sandbox.ip.is_some());
     let shared = Arc::clone(&context);
@@ -71,12 +81,26 @@ pub async fn run(
     with_files.extend(disk::list_names(context.paths.all_volumes()).await);
     with_files.extend(disk::list_names(context.paths.memory()).await);
     let facts = &context.facts;
-    let capacity =
-        Requests { cpu_millis: facts.cpu_millis, memory_bytes: facts.memory_bytes, storage_bytes: facts.ephemeral_storage_bytes };
+    let capacity = Requests {
+        cpu_millis: facts.cpu_millis,
+        memory_bytes: facts.memory_bytes,
+        storage_bytes: facts.ephemeral_storage_bytes,
+    };
     let admission = Admission::new(capacity, context.max_pods);
     let (workers, updates, stop) = (JoinSet::new(), BTreeMap::new(), shutdown.clone());
     let (finished_pods, log_removal) = (BTreeMap::new(), LogRemoval::default());
-    let mut agent = Agent { context, on_disk, records, with_files, workers, updates, finished_pods, log_removal, shutdown: stop, admission };
+    let mut agent = Agent {
+        context,
+        on_disk,
+        records,
+        with_files,
+        workers,
+        updates,
+        finished_pods,
+        log_removal,
+        shutdown: stop,
+        admission,
+    };
     // Effectively bounded: the informer runs in this task, so only the deltas from one poll can
     // queue up.
     let (sender, mut deltas) = mpsc::unbounded_channel();
@@ -88,15 +112,22 @@ pub async fn run(
     tokio::pin!(informer_task);
     let mut pool_expiry = Box::pin(shared.volume_pool.expire());
     let mut swept = false;
-    let mut overrun = Box::pin(async { tokio::time::sleep_until(shared.host_shutdown.wait().await + SHUTDOWN_OVERRUN).await });
+    let mut overrun = Box::pin(async {
+        tokio::time::sleep_until(shared.host_shutdown.wait().await + SHUTDOWN_OVERRUN).await
+    });
     let mut stopping = false;
     // During a host shutdown the workers still need the informer and the network.
     while !stopping || (shared.host_shutdown.has_begun() && !agent.workers.is_empty()) {
         tokio::select! {
             biased;
-            _ = async { shutdown.wait_for(|stop| *stop).await.is_ok() }, if !stopping => stopping = true,
+            _ = async {
+                shutdown.wait_for(|stop| *stop).await.is_ok()
+            }, if !stopping => stopping = true,
             () = &mut overrun => {
-                tracing::warn!(pods = agent.workers.len(), "Pods did not stop within the shutdown grace period");
+                tracing::warn!(
+                    pods = agent.workers.len(),
+                    "Pods did not stop within the shutdown grace period"
+                );
                 agent.workers.shutdown().await;
                 break;
             }
@@ -109,7 +140,9 @@ pub async fn run(
             // The queue is empty here, so every Pod in the initial list has been dispatched.
             () = cache.synced(), if !swept => {
                 swept = true;
-                needs_network |= cache.list().iter().any(|pod| has_started(pod) && !has_terminated(pod) && dns::uses_cluster_dns_from_host(pod));
+                needs_network |= cache.list().iter().any(
+                    |pod| has_started(pod) && !has_terminated(pod) && dns::uses_cluster_dns_from_host(pod)
+                );
                 agent.clean_up_orphans().await;
             }
             Some(finished) = agent.workers.join_next() => agent.handle_worker_exit(finished),
@@ -189,7 +222,9 @@ impl Agent {
         let Some(uid) = pod.metadata.uid.as_ref() else { return };
         self.admission.release(uid);
         match self.finished_pods.remove(uid) {
-            Some(RemainingFiles::OnlyLogs) => self.log_removal.add(self.context.paths.pod_logs(pod)),
+            Some(RemainingFiles::OnlyLogs) => {
+                self.log_removal.add(self.context.paths.pod_logs(pod))
+            }
             Some(RemainingFiles::Unknown) => self.spawn_worker(uid.clone(), Some(Arc::clone(pod))),
             None => {}
         }
@@ -203,16 +238,24 @@ impl Agent {
             // The Pod waits for the next boot. Rejecting it would count against its Job.
             return;
         }
-        let started = self.on_disk.contains_key(&uid) || pod.as_ref().is_some_and(|pod| has_started(pod));
+        let started =
+            self.on_disk.contains_key(&uid) || pod.as_ref().is_some_and(|pod| has_started(pod));
         let pressures = self.context.pressures.borrow().clone();
-        let rejection = pod.as_ref().and_then(|pod| self.admission.admit(&uid, pod, started, &pressures));
+        let rejection =
+            pod.as_ref().and_then(|pod| self.admission.admit(&uid, pod, started, &pressures));
         let (sender, updates) = watch::channel(pod);
         let (sandbox, has_files) = (self.on_disk.remove(&uid), self.with_files.remove(&uid));
-        let leftovers = Leftovers { sandbox, has_files, record: self.records.remove(&uid).unwrap_or_default() };
-        let worker = Worker::new(Arc::clone(&self.context), uid.clone(), updates, leftovers, rejection);
+        let leftovers =
+            Leftovers { sandbox, has_files, record: self.records.remove(&uid).unwrap_or_default() };
+        let worker =
+            Worker::new(Arc::clone(&self.context), uid.clone(), updates, leftovers, rejection);
         let shutdown = self.shutdown.clone();
         self.workers.spawn(async move {
-            let worker = if started { worker.restore_log_messages().await } else { worker.check_placement().await };
+            let worker = if started {
+                worker.restore_log_messages().await
+            } else {
+                worker.check_placement().await
+            };
             worker.run(shutdown).await
         });
         self.updates.insert(uid, sender);
@@ -253,7 +296,8 @@ impl Agent {
         let mut leftovers: BTreeSet<String> = self.on_disk.keys().cloned().collect();
         leftovers.extend(self.with_files.iter().cloned());
         let logs = disk::list_names(self.context.paths.logs()).await;
-        leftovers.extend(logs.iter().filter_map(|name| uid_of_log_directory(name)).map(str::to_owned));
+        leftovers
+            .extend(logs.iter().filter_map(|name| uid_of_log_directory(name)).map(str::to_owned));
         for uid in leftovers {
             if !self.updates.contains_key(&uid) && !self.finished_pods.contains_key(&uid) {
                 tracing::info!(uid, "cleaning up orphaned Pod");

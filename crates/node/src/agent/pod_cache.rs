@@ -62,13 +62,26 @@ mod tests {
 
     #[test]
     fn trims_only_pods_in_terminal_phase() {
-        for (phase, is_complete) in [("Pending", true), ("Running", true), ("Succeeded", false), ("Failed", false)] {
-            let containers = json!([{"name": "c", "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}}]);
+        for (phase, is_complete) in
+            [("Pending", true), ("Running", true), ("Succeeded", false), ("Failed", false)]
+        {
+            let containers =
+                json!([{"name": "c", "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}}]);
             let spec = json!({"containers": containers, "volumes": [{"name": "v"}]});
             let metadata = json!({"labels": {"phase": "Failed"}});
-            let original = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": spec, "status": {"phase": phase}});
+            let original = json!({
+                "kind": "Pod",
+                "apiVersion": "v1",
+                "metadata": metadata,
+                "spec": spec,
+                "status": {"phase": phase},
+            });
             let decoded = json!(decode(&original.to_string()).unwrap());
-            assert_eq!((decoded == original, &decoded["spec"]["containers"], &decoded["status"]), (is_complete, &containers, &original["status"]), "{phase}");
+            assert_eq!(
+                (decoded == original, &decoded["spec"]["containers"], &decoded["status"]),
+                (is_complete, &containers, &original["status"]),
+                "{phase}"
+            );
         }
     }
 }

@@ -2,19 +2,32 @@
 //! write.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_client::owner::object_reference;
-use piecework_client::recorder::{EventNote, EventType};
+use piecework_client::{
+    owner::object_reference,
+    recorder::{EventNote, EventType},
+};
 
 use super::Context;
-use crate::pod::outcome::DEADLINE_MESSAGE;
-use crate::pod::spec::{self, Role};
-use crate::pod::step::TerminationReason;
+use crate::pod::{
+    outcome::DEADLINE_MESSAGE,
+    spec::{self, Role},
+    step::TerminationReason,
+};
 
 /// Publishes one Event about a Pod, or about one of its containers.
-pub fn publish(context: &Context, pod: &Pod, container: Option<&str>, event_type: EventType, reason: &str, message: String) {
+pub fn publish(
+    context: &Context,
+    pod: &Pod,
+    container: Option<&str>,
+    event_type: EventType,
+    reason: &str,
+    message: String,
+) {
     let mut object = object_reference(pod);
     if let Some(name) = container {
-        let init = pod.spec.as_ref().is_some_and(|spec| spec::init_containers(spec).iter().any(|container| container.name == name));
+        let init = pod.spec.as_ref().is_some_and(|spec| {
+            spec::init_containers(spec).iter().any(|container| container.name == name)
+        });
         let list = match (init, spec::find_container(pod, name)) {
             (true, _) => "initContainers",
             (false, Some(_)) => "containers",
@@ -31,7 +44,13 @@ pub fn normal(context: &Context, pod: &Pod, container: &str, reason: &str, messa
 }
 
 /// Publishes a Warning Event about a Pod or one of its containers.
-pub fn warning(context: &Context, pod: &Pod, container: Option<&str>, reason: &str, message: String) {
+pub fn warning(
+    context: &Context,
+    pod: &Pod,
+    container: Option<&str>,
+    reason: &str,
+    message: String,
+) {
     publish(context, pod, container, EventType::Warning, reason, message);
 }
 
@@ -49,13 +68,20 @@ fn killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> Str
     let probe = match reason {
         TerminationReason::PodStopping => return format!("Stopping container {container}"),
         TerminationReason::PostStartFailed => return "FailedPostStartHook".to_owned(),
-        TerminationReason::ImageChanged => return format!("Container {container} definition changed, will be restarted"),
+        TerminationReason::ImageChanged => {
+            return format!("Container {container} definition changed, will be restarted");
+        }
         TerminationReason::StartupFailed => "startup",
         TerminationReason::LivenessFailed => "liveness",
     };
     let pod_spec = pod.spec.as_ref();
-    let role = pod_spec.and_then(|pod_spec| spec::roles(pod_spec).find(|(_, candidate)| candidate.name == container)).map(|(role, _)| role);
-    let never_restarts = pod_spec.is_some_and(|pod_spec| pod_spec.restart_policy.as_deref() == Some("Never"));
+    let role = pod_spec
+        .and_then(|pod_spec| {
+            spec::roles(pod_spec).find(|(_, candidate)| candidate.name == container)
+        })
+        .map(|(role, _)| role);
+    let never_restarts =
+        pod_spec.is_some_and(|pod_spec| pod_spec.restart_policy.as_deref() == Some("Never"));
     match role {
         // Sidecars always restart, so the message omits it.
         Some(Role::Sidecar) => format!("Init container {container} failed {probe} probe"),
@@ -66,7 +92,10 @@ fn killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> Str
 
 /// Reports that a container is in restart backoff.
 pub fn back_off(context: &Context, pod: &Pod, container: &str) {
-    let message = format!("Back-off restarting failed container {container} in pod {}", spec::display_name(pod));
+    let message = format!(
+        "Back-off restarting failed container {container} in pod {}",
+        spec::display_name(pod)
+    );
     warning(context, pod, Some(container), "BackOff", message);
 }
 
@@ -81,15 +110,41 @@ mod tests {
     fn killing_message_names_the_reason() {
         let pod = |policy: &str| -> Pod {
             let init = json!([{"name": "side", "restartPolicy": "Always"}]);
-            piecework_codec::from_value(json!({"spec": {"restartPolicy": policy, "initContainers": init, "containers": [{"name": "app"}]}}))
-                .unwrap()
+            piecework_codec::from_value(json!({
+                "spec": {
+                    "restartPolicy": policy,
+                    "initContainers": init,
+                    "containers": [{"name": "app"}],
+                },
+            }))
+            .unwrap()
         };
         let cases = [
             ("Always", "app", TerminationReason::PodStopping, "Stopping container app"),
-            ("Always", "app", TerminationReason::LivenessFailed, "Container app failed liveness probe, will be restarted"),
-            ("Never", "app", TerminationReason::StartupFailed, "Container app failed startup probe"),
-            ("Never", "side", TerminationReason::StartupFailed, "Init container side failed startup probe"),
-            ("Always", "side", TerminationReason::LivenessFailed, "Init container side failed liveness probe"),
+            (
+                "Always",
+                "app",
+                TerminationReason::LivenessFailed,
+                "Container app failed liveness probe, will be restarted",
+            ),
+            (
+                "Never",
+                "app",
+                TerminationReason::StartupFailed,
+                "Container app failed startup probe",
+            ),
+            (
+                "Never",
+                "side",
+                TerminationReason::StartupFailed,
+                "Init container side failed startup probe",
+            ),
+            (
+                "Always",
+                "side",
+                TerminationReason::LivenessFailed,
+                "Init container side failed liveness probe",
+            ),
             ("Always", "app", TerminationReason::PostStartFailed, "FailedPostStartHook"),
         ];
         for (policy, container, reason, expected) in cases {

@@ -6,32 +6,29 @@ pub mod root_ca;
 mod shared_reads;
 pub mod status_delay;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use piecework_client::clock::Clock;
-use piecework_client::recorder::Recorder;
-use piecework_runtime::Runtime;
-use tokio::sync::watch;
-
-use super::images::Images;
-use crate::Options;
-use crate::host::info::HostInfo;
-use crate::host::paths::Paths;
-use crate::host_shutdown::HostShutdown;
-use crate::network::state::Network;
-use crate::pod::observed::PodEviction;
-use crate::pressure::state::Pressures;
-use crate::registration::COMPONENT;
-use crate::resolve::downward::NodeFacts;
-use crate::volumes::host_paths::HostPaths;
-use crate::volumes::tmpfs::Tmpfs;
-use crate::volumes::token_pool::TokenVolumePool;
 use permits::Permits;
+use piecework_client::{clock::Clock, recorder::Recorder};
+use piecework_runtime::Runtime;
 use root_ca::RootCaCache;
 use shared_reads::SharedReads;
 use status_delay::NewPods;
+use tokio::sync::watch;
+
+use super::images::Images;
+use crate::{
+    Options,
+    host::{info::HostInfo, paths::Paths},
+    host_shutdown::HostShutdown,
+    network::state::Network,
+    pod::observed::PodEviction,
+    pressure::state::Pressures,
+    registration::COMPONENT,
+    resolve::downward::NodeFacts,
+    volumes::{host_paths::HostPaths, tmpfs::Tmpfs, token_pool::TokenVolumePool},
+};
 
 /// Clients, caches and limits shared by all Pod workers.
 pub struct Context {
@@ -73,8 +70,12 @@ impl Context {
         network: Network,
     ) -> Self {
         let paths = Paths::new(options.data_dir.clone());
-        let memory = Tmpfs::new(paths.memory(), options.housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.files_in_memory));
-        let recorder = Recorder::with_host(client.clone(), COMPONENT, &options.node_name, Arc::clone(&clock));
+        let memory = Tmpfs::new(
+            paths.memory(),
+            options.housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.files_in_memory),
+        );
+        let recorder =
+            Recorder::with_host(client.clone(), COMPONENT, &options.node_name, Arc::clone(&clock));
         let facts = NodeFacts {
             node_name: options.node_name.clone(),
             pod_ip: None,

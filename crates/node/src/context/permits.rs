@@ -3,17 +3,22 @@
 //! The limits are arranged so that one unresponsive filesystem or registry cannot tie up all
 //! permits.
 
-use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_fairness::{Seats, flow_id};
 use piecework_images::reference::Reference;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{CONCURRENT_PULLS, CONCURRENT_PULLS_PER_IMAGE, CONCURRENT_PULLS_PER_REGISTRY, CONCURRENT_STARTS, START_PERMIT_TIMEOUT};
+use crate::limits::{
+    CONCURRENT_PULLS, CONCURRENT_PULLS_PER_IMAGE, CONCURRENT_PULLS_PER_REGISTRY, CONCURRENT_STARTS,
+    START_PERMIT_TIMEOUT,
+};
 
 /// The kind of object being started.
 #[derive(Clone, Copy, Hash)]
@@ -49,9 +54,17 @@ impl Permits {
     /// Thousands of Pods may be waiting, so permits are queued fairly by namespace, then priority
     /// class, then `kind`. Without the last level, no container would start until every waiting Pod
     /// had its sandbox.
-    pub async fn run_start<T>(&self, pod: &Pod, kind: StartKind, work: impl Future<Output = T>) -> T {
+    pub async fn run_start<T>(
+        &self,
+        pod: &Pod,
+        kind: StartKind,
+        work: impl Future<Output = T>,
+    ) -> T {
         let class = pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_deref());
-        let seat = self.starts.acquire(&[flow_id(&pod.metadata.namespace), flow_id(class), flow_id(kind)]).await;
+        let seat = self
+            .starts
+            .acquire(&[flow_id(&pod.metadata.namespace), flow_id(class), flow_id(kind)])
+            .await;
         let mut work = pin!(work);
         if let Ok(result) = tokio::time::timeout(START_PERMIT_TIMEOUT, work.as_mut()).await {
             return result;
@@ -62,7 +75,8 @@ impl Permits {
 
     /// Acquires the permits to hold while pulling `image`.
     pub async fn acquire_pull(&self, image: &str) -> Vec<OwnedSemaphorePermit> {
-        let registry = Reference::parse(image).map(|reference| reference.registry).unwrap_or_default();
+        let registry =
+            Reference::parse(image).map(|reference| reference.registry).unwrap_or_default();
         // Acquire the narrowest scope first, so that a waiter holds no permit that unrelated pulls
         // need.
         let limits = [
@@ -97,21 +111,42 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hung_starts_release_their_permits() {
-        let (permits, pod, started) = (Permits::default(), Pod::default(), tokio::time::Instant::now());
-        let hung = (0..CONCURRENT_STARTS).map(|_| permits.run_start(&pod, StartKind::Container, future::pending::<()>()));
+        let (permits, pod, started) =
+            (Permits::default(), Pod::default(), tokio::time::Instant::now());
+        let hung = (0..CONCURRENT_STARTS)
+            .map(|_| permits.run_start(&pod, StartKind::Container, future::pending::<()>()));
         tokio::select! {
             biased;
             _ = future::join_all(hung) => unreachable!("pending futures cannot complete"),
-            waited = permits.run_start(&pod, StartKind::Container, async { started.elapsed() }) => assert_eq!(waited, START_PERMIT_TIMEOUT),
+            waited = permits.run_start(
+                &pod,
+                StartKind::Container,
+                async { started.elapsed() }
+            ) => assert_eq!(waited, START_PERMIT_TIMEOUT),
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn start_cancelled_while_queued_does_not_run() {
-        let (permits, pod, cancellation) = (Permits::default(), Pod::default(), crate::worker::cancellation::Cancellation::default());
-        let slow = (0..CONCURRENT_STARTS).map(|_| permits.run_start(&pod, StartKind::Container, tokio::time::sleep(START_PERMIT_TIMEOUT / 2)));
-        let queued = permits.run_start(&pod, StartKind::Container, cancellation.run_unless_cancelled(async { "begun" }));
-        let (_, result, ()) = future::join3(future::join_all(slow), queued, async { cancellation.set(true) }).await;
+        let (permits, pod, cancellation) = (
+            Permits::default(),
+            Pod::default(),
+            crate::worker::cancellation::Cancellation::default(),
+        );
+        let slow = (0..CONCURRENT_STARTS).map(|_| {
+            permits.run_start(
+                &pod,
+                StartKind::Container,
+                tokio::time::sleep(START_PERMIT_TIMEOUT / 2),
+            )
+        });
+        let queued = permits.run_start(
+            &pod,
+            StartKind::Container,
+            cancellation.run_unless_cancelled(async { "begun" }),
+        );
+        let (_, result, ()) =
+            future::join3(future::join_all(slow), queued, async { cancellation.set(true) }).await;
         assert_eq!(result, None);
     }
 
@@ -119,10 +154,17 @@ mod tests {
     fn limits_pulls_per_image_and_registry() {
         let (permits, mut held) = (Permits::default(), Vec::new());
         // (image, how many of 100 pulls start while all earlier pulls are still running)
-        let rows =
-            [("dead.example/a", 4), ("dead.example/b", 4), ("dead.example/c", 0), ("busybox", 4), ("x.example/a", 4), ("y.example/a", 0)];
+        let rows = [
+            ("dead.example/a", 4),
+            ("dead.example/b", 4),
+            ("dead.example/c", 0),
+            ("busybox", 4),
+            ("x.example/a", 4),
+            ("y.example/a", 0),
+        ];
         for (image, expected) in rows {
-            let started: Vec<_> = (0..100).filter_map(|_| permits.acquire_pull(image).now_or_never()).collect();
+            let started: Vec<_> =
+                (0..100).filter_map(|_| permits.acquire_pull(image).now_or_never()).collect();
             assert_eq!(started.len(), expected, "{image}");
             held.push(started);
         }

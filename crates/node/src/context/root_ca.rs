@@ -30,12 +30,18 @@ impl RootCaCache {
     /// Returns the cached ConfigMap if it belongs to `namespace` and has not expired.
     pub fn get(&self, namespace: &str) -> Option<Arc<ConfigMap>> {
         let entry = self.lock();
-        let entry = entry.as_ref().filter(|entry| entry.namespace == namespace && entry.fetched_at.elapsed() < ROOT_CA_TTL)?;
+        let entry = entry.as_ref().filter(|entry| {
+            entry.namespace == namespace && entry.fetched_at.elapsed() < ROOT_CA_TTL
+        })?;
         Some(Arc::clone(&entry.config_map))
     }
 
     pub fn insert(&self, namespace: &str, config_map: &Arc<ConfigMap>) {
-        *self.lock() = Some(Entry { namespace: namespace.to_owned(), config_map: Arc::clone(config_map), fetched_at: Instant::now() });
+        *self.lock() = Some(Entry {
+            namespace: namespace.to_owned(),
+            config_map: Arc::clone(config_map),
+            fetched_at: Instant::now(),
+        });
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Entry>> {

@@ -4,9 +4,11 @@
 //! A caller only shares a read that started after its own request, so the result is as fresh as a
 //! direct read.
 
-use std::collections::BTreeMap;
-use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 
@@ -36,10 +38,18 @@ impl<T: Clone> SharedReads<T> {
     /// # Errors
     ///
     /// Returns the error from this caller's `read`.
-    pub async fn get<E>(&self, key: &str, read: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    pub async fn get<E>(
+        &self,
+        key: &str,
+        read: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let (read_lock, shared_result) = {
             let mut entries = self.lock();
-            let reads = entries.entry(key.to_owned()).or_insert_with(|| Reads { read_lock: Arc::default(), next: Arc::default(), waiters: 0 });
+            let reads = entries.entry(key.to_owned()).or_insert_with(|| Reads {
+                read_lock: Arc::default(),
+                next: Arc::default(),
+                waiters: 0,
+            });
             reads.waiters += 1;
             (Arc::clone(&reads.read_lock), Arc::clone(&reads.next))
         };
@@ -99,7 +109,8 @@ mod tests {
 
     #[tokio::test]
     async fn requests_during_a_read_share_the_next_read() {
-        let (reads, version, started, gate) = (SharedReads::default(), Cell::new(0), Cell::new(0), Semaphore::new(0));
+        let (reads, version, started, gate) =
+            (SharedReads::default(), Cell::new(0), Cell::new(0), Semaphore::new(0));
         let request = || {
             reads.get("n/a", async {
                 started.set(started.get() + 1);
@@ -115,14 +126,21 @@ mod tests {
         assert!(futures::poll!(&mut later).is_pending());
         gate.add_permits(2);
         assert_eq!(first.await, Ok(0));
-        assert_eq!((later.await, started.get()), ((Ok(1), Ok(1)), 2), "both requests should share one fresh read");
+        assert_eq!(
+            (later.await, started.get()),
+            ((Ok(1), Ok(1)), 2),
+            "both requests should share one fresh read"
+        );
         assert!(reads.lock().is_empty());
     }
 
     #[tokio::test]
     async fn a_failure_is_not_shared() {
         let reads = SharedReads::<i32>::default();
-        let (failed, read) = futures::join!(reads.get("a", async { Err("no") }), reads.get("a", async { Ok::<_, &str>(2) }));
+        let (failed, read) = futures::join!(
+            reads.get("a", async { Err("no") }),
+            reads.get("a", async { Ok::<_, &str>(2) })
+        );
         assert_eq!((failed, read), (Err("no"), Ok(2)));
         assert!(reads.lock().is_empty());
     }

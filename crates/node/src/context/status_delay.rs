@@ -4,13 +4,19 @@
 //! The delay grows with the number of new Pods on the node, up to a fixed limit. A terminal status
 //! is written immediately.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
-use crate::limits::{CONCURRENT_STARTS, BURST_STATUS_DELAY, FIRST_STATUS_DELAY, STATUS_DELAY_PER_POD};
+use crate::limits::{
+    BURST_STATUS_DELAY, CONCURRENT_STARTS, FIRST_STATUS_DELAY, STATUS_DELAY_PER_POD,
+};
 
 /// Number of Pods on the node with no status update yet.
 pub type NewPods = Arc<AtomicUsize>;
@@ -46,7 +52,9 @@ impl StatusDelay {
 /// Independent of the CPU count, so that simulations are deterministic across hosts.
 fn delay(new_pods: usize) -> Duration {
     match u32::try_from(new_pods) {
-        Ok(number) if new_pods <= CONCURRENT_STARTS => (STATUS_DELAY_PER_POD * number).max(FIRST_STATUS_DELAY),
+        Ok(number) if new_pods <= CONCURRENT_STARTS => {
+            (STATUS_DELAY_PER_POD * number).max(FIRST_STATUS_DELAY)
+        }
         // More Pods than can start at once. Reporting each as waiting, running and finished would
         // slow all of them down.
         _ => BURST_STATUS_DELAY,
@@ -65,7 +73,9 @@ mod tests {
 
     #[test]
     fn delay_scales_with_new_pods() {
-        for (new_pods, milliseconds) in [(1, 50), (2, 50), (8, 200), (16, 400), (17, 1000), (usize::MAX, 1000)] {
+        for (new_pods, milliseconds) in
+            [(1, 50), (2, 50), (8, 200), (16, 400), (17, 1000), (usize::MAX, 1000)]
+        {
             assert_eq!(delay(new_pods), Duration::from_millis(milliseconds), "{new_pods}");
         }
     }
@@ -75,7 +85,8 @@ mod tests {
         let new_pods = NewPods::default();
         let mut first = StatusDelay::begin(&new_pods);
         assert_eq!(first.until(), Some(Instant::now() + FIRST_STATUS_DELAY));
-        let others: Vec<StatusDelay> = (0..CONCURRENT_STARTS).map(|_| StatusDelay::begin(&new_pods)).collect();
+        let others: Vec<StatusDelay> =
+            (0..CONCURRENT_STARTS).map(|_| StatusDelay::begin(&new_pods)).collect();
         assert_eq!(first.until(), Some(Instant::now() + BURST_STATUS_DELAY));
         first.end();
         first.end();

@@ -4,9 +4,11 @@
 //! Imported images (which cannot be pulled again), images in use and recently added images are
 //! kept.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    sync::Arc,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -14,11 +16,15 @@ use piecework_client::informer::Cache;
 use piecework_images::Image;
 use tokio::sync::Mutex;
 
-use crate::Housekeeping;
-use crate::context::Context;
-use crate::host::disk;
-use crate::limits::{IMAGE_COLLECTION_PERIOD, IMAGE_REMOVAL_PAUSE, IMAGE_REMOVAL_ATTEMPTS, MIN_IMAGE_AGE_SECONDS};
-use crate::pod::spec;
+use crate::{
+    Housekeeping,
+    context::Context,
+    host::disk,
+    limits::{
+        IMAGE_COLLECTION_PERIOD, IMAGE_REMOVAL_ATTEMPTS, IMAGE_REMOVAL_PAUSE, MIN_IMAGE_AGE_SECONDS,
+    },
+    pod::spec,
+};
 
 /// First-seen and last-used times by image ID.
 #[derive(Debug, Default)]
@@ -42,10 +48,13 @@ impl ImageHistory {
 
     /// Returns the IDs of removable images, least recently used first.
     fn candidates(&self, images: &[Image], used: &BTreeSet<String>, now: Timestamp) -> Vec<String> {
-        let is_recent = |first: Timestamp| now.duration_since(first) < SignedDuration::from_secs(MIN_IMAGE_AGE_SECONDS);
+        let is_recent = |first: Timestamp| {
+            now.duration_since(first) < SignedDuration::from_secs(MIN_IMAGE_AGE_SECONDS)
+        };
         // Entries can share an ID: an image pulled under one name may also have been imported under
         // another.
-        let imported: BTreeSet<&str> = images.iter().filter(|image| !image.pulled).map(|image| image.id.as_str()).collect();
+        let imported: BTreeSet<&str> =
+            images.iter().filter(|image| !image.pulled).map(|image| image.id.as_str()).collect();
         let mut candidates: Vec<(Timestamp, &str)> = images
             .iter()
             .filter(|image| !imported.contains(image.id.as_str()) && !used.contains(&image.id))
@@ -67,7 +76,12 @@ pub struct ImageGc {
 
 impl ImageGc {
     /// Collects images periodically.
-    pub async fn run(&self, context: Arc<Context>, pods: Cache<Pod>, housekeeping: Housekeeping) -> Infallible {
+    pub async fn run(
+        &self,
+        context: Arc<Context>,
+        pods: Cache<Pod>,
+        housekeeping: Housekeeping,
+    ) -> Infallible {
         loop {
             tokio::time::sleep(IMAGE_COLLECTION_PERIOD).await;
             if let Err(error) = self.collect(&context, &pods, &housekeeping).await {
@@ -76,7 +90,12 @@ impl ImageGc {
         }
     }
 
-    async fn collect(&self, context: &Context, pods: &Cache<Pod>, housekeeping: &Housekeeping) -> Result<(), String> {
+    async fn collect(
+        &self,
+        context: &Context,
+        pods: &Cache<Pod>,
+        housekeeping: &Housekeeping,
+    ) -> Result<(), String> {
         let mut history = self.history.lock().await;
         let candidates = find_candidates(context, pods, &mut history).await?;
         if used_percent(context).await? < housekeeping.image_high_percent {
@@ -84,7 +103,9 @@ impl ImageGc {
         }
         remove_garbage(context).await;
         for id in candidates {
-            if used_percent(context).await? <= housekeeping.image_low_percent || !remove(context, &id).await {
+            if used_percent(context).await? <= housekeeping.image_low_percent
+                || !remove(context, &id).await
+            {
                 break;
             }
         }
@@ -113,7 +134,11 @@ impl ImageGc {
     }
 }
 
-async fn find_candidates(context: &Context, pods: &Cache<Pod>, history: &mut ImageHistory) -> Result<Vec<String>, String> {
+async fn find_candidates(
+    context: &Context,
+    pods: &Cache<Pod>,
+    history: &mut ImageHistory,
+) -> Result<Vec<String>, String> {
     let images = context.images.list().await.map_err(|error| error.to_string())?;
     let used = images_in_use(context, pods).await?;
     let now = context.clock.now();
@@ -144,14 +169,23 @@ async fn images_in_use(context: &Context, pods: &Cache<Pod>) -> Result<BTreeSet<
     let (mut used, mut names) = (BTreeSet::new(), BTreeSet::new());
     for sandbox in context.runtime.list().await.map_err(|error| error.to_string())? {
         let images = sandbox.containers.into_values().map(|container| container.image_id);
-        let (digests, ids): (Vec<String>, Vec<String>) = images.partition(|image| image.contains('@'));
+        let (digests, ids): (Vec<String>, Vec<String>) =
+            images.partition(|image| image.contains('@'));
         used.extend(ids);
         names.extend(digests);
     }
     for pod in pods.list() {
         if let Some(pod_spec) = pod.spec.as_ref().filter(|_| !spec::has_terminated(&pod)) {
-            names.extend(spec::all_containers(pod_spec).filter_map(|container| container.image.clone()));
-            names.extend(pod_spec.ephemeral_containers.iter().flatten().filter_map(|container| container.image.clone()));
+            names.extend(
+                spec::all_containers(pod_spec).filter_map(|container| container.image.clone()),
+            );
+            names.extend(
+                pod_spec
+                    .ephemeral_containers
+                    .iter()
+                    .flatten()
+                    .filter_map(|container| container.image.clone()),
+            );
         }
     }
     for name in names {
@@ -165,7 +199,9 @@ async fn images_in_use(context: &Context, pods: &Cache<Pod>) -> Result<BTreeSet<
 
 async fn used_percent(context: &Context) -> Result<u64, String> {
     let root = context.images.root().unwrap_or(context.paths.data()).to_owned();
-    let stats = disk::run_blocking(move || nix::sys::statvfs::statvfs(&root)).await?.map_err(|error| error.to_string())?;
+    let stats = disk::run_blocking(move || nix::sys::statvfs::statvfs(&root))
+        .await?
+        .map_err(|error| error.to_string())?;
     let (total, free) = (stats.blocks().max(1), stats.blocks_available());
     Ok(100 - (free.min(total) * 100).div_ceil(total))
 }
@@ -190,19 +226,33 @@ mod tests {
         };
         let at = |seconds: i64| Timestamp::from_second(seconds).unwrap();
         let mut history = ImageHistory::default();
-        let mut images = vec![image("old", true), image("used", true), image("imported", false), image("newer", true)];
+        let mut images = vec![
+            image("old", true),
+            image("used", true),
+            image("imported", false),
+            image("newer", true),
+        ];
         // The same images under other names: one from a second registry, one from the imported
         // image's origin.
         images.extend([image("old", true), image("imported", true)]);
-        let used = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<String>>();
+        let used = |names: &[&str]| {
+            names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<String>>()
+        };
         history.update(&images, &used(&["used", "newer"]), at(0));
         history.update(&images, &used(&["used", "newer"]), at(100));
         history.update(&images, &used(&["used"]), at(200));
         images.push(image("young", true));
         history.update(&images, &used(&["used"]), at(300));
         assert_eq!(history.candidates(&images, &used(&["used"]), at(310)), ["old", "newer"]);
-        assert_eq!(history.candidates(&images, &used(&[]), at(500)), ["old", "newer", "used", "young"]);
+        assert_eq!(
+            history.candidates(&images, &used(&[]), at(500)),
+            ["old", "newer", "used", "young"]
+        );
         history.update(&images, &used(&[]), at(-9000));
-        assert_eq!(history.candidates(&images, &used(&[]), at(-8800)).len(), 4, "the clock was set back");
+        assert_eq!(
+            history.candidates(&images, &used(&[]), at(-8800)).len(),
+            4,
+            "the clock was set back"
+        );
     }
 }

@@ -7,32 +7,38 @@
 //! Memory stall notifications from the kernel trigger a check immediately. Disk and PIDs are polled
 //! every `PRESSURE_PERIOD`, as in the kubelet.
 
-use std::convert::Infallible;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::{convert::Infallible, path::PathBuf, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
-use piecework_client::informer::Cache;
-use piecework_client::recorder::{EventNote, EventType};
+use piecework_client::{
+    informer::Cache,
+    recorder::{EventNote, EventType},
+};
 use piecework_runtime::SandboxUsage;
 
-use super::image_gc::ImageGc;
-use super::usage::{self, PodDiskUsage};
-use crate::Eviction;
-use crate::context::Context;
-use crate::context::events;
-use crate::host::disk;
-use crate::host::disk_usage::{self, Size};
-use crate::host::psi::MemoryStalls;
-use crate::host::stats;
-use crate::limits::{EVICTION_WAIT_SECONDS, PRESSURE_PERIOD};
-use crate::pod::observed::PodEviction;
-use crate::pod::spec;
-use crate::pressure::old_logs;
-use crate::pressure::ranking::{self, Candidate, ContainerUsage};
-use crate::pressure::signal::{Observations, Pressure, Signal};
-use crate::pressure::state::{Evaluation, Pressures, Shortage, State};
+use super::{
+    image_gc::ImageGc,
+    usage::{self, PodDiskUsage},
+};
+use crate::{
+    Eviction,
+    context::{Context, events},
+    host::{
+        disk,
+        disk_usage::{self, Size},
+        psi::MemoryStalls,
+        stats,
+    },
+    limits::{EVICTION_WAIT_SECONDS, PRESSURE_PERIOD},
+    pod::{observed::PodEviction, spec},
+    pressure::{
+        old_logs,
+        ranking::{self, Candidate, ContainerUsage},
+        signal::{Observations, Pressure, Signal},
+        state::{Evaluation, Pressures, Shortage, State},
+    },
+};
 
 /// A Pod's resource usage. Only the resource under pressure is measured.
 struct PodUsage {
@@ -56,8 +62,21 @@ pub struct EvictionMonitor<'a> {
 }
 
 impl<'a> EvictionMonitor<'a> {
-    pub fn new(context: Arc<Context>, pods: Cache<Pod>, eviction: Eviction, images: &'a ImageGc) -> Self {
-        EvictionMonitor { context, pods, eviction, images, state: State::default(), terminating: None, has_waited: false }
+    pub fn new(
+        context: Arc<Context>,
+        pods: Cache<Pod>,
+        eviction: Eviction,
+        images: &'a ImageGc,
+    ) -> Self {
+        EvictionMonitor {
+            context,
+            pods,
+            eviction,
+            images,
+            state: State::default(),
+            terminating: None,
+            has_waited: false,
+        }
     }
 
     /// Runs the first check. Call it before registering the Node, which would otherwise appear
@@ -86,16 +105,26 @@ impl<'a> EvictionMonitor<'a> {
     }
 
     async fn check(&mut self) {
-        let Some(shortage) = self.update_conditions().await.shortage else { return self.has_waited = false };
+        let Some(shortage) = self.update_conditions().await.shortage else {
+            return self.has_waited = false;
+        };
         tracing::warn!(
             signal = shortage.signal.name(),
             available = shortage.observed.available,
             threshold = shortage.threshold,
             "the node is low on resources"
         );
-        self.publish_node_event(EventType::Warning, "EvictionThresholdMet", format!("Attempting to reclaim {}", shortage.signal.resource()));
-        if self.terminating.is_none() && shortage.signal.is_disk() && !std::mem::replace(&mut self.has_waited, true) {
-            self.terminating = self.find_terminating_pod().await.map(|uid| (uid, self.context.clock.now()));
+        self.publish_node_event(
+            EventType::Warning,
+            "EvictionThresholdMet",
+            format!("Attempting to reclaim {}", shortage.signal.resource()),
+        );
+        if self.terminating.is_none()
+            && shortage.signal.is_disk()
+            && !std::mem::replace(&mut self.has_waited, true)
+        {
+            self.terminating =
+                self.find_terminating_pod().await.map(|uid| (uid, self.context.clock.now()));
         }
         if self.is_awaiting_cleanup().await {
             return;
@@ -107,8 +136,14 @@ impl<'a> EvictionMonitor<'a> {
     /// Evaluates the thresholds against the host and publishes the resulting Node conditions.
     async fn update_conditions(&mut self) -> Evaluation {
         let observations = self.observe().await;
-        let transition = SignedDuration::try_from(self.eviction.transition).unwrap_or(SignedDuration::MAX);
-        let evaluation = self.state.evaluate(&self.eviction.thresholds, &observations, transition, self.context.clock.now());
+        let transition =
+            SignedDuration::try_from(self.eviction.transition).unwrap_or(SignedDuration::MAX);
+        let evaluation = self.state.evaluate(
+            &self.eviction.thresholds,
+            &observations,
+            transition,
+            self.context.clock.now(),
+        );
         let before = self.context.pressures.send_replace(evaluation.pressures.clone());
         for reason in transition_reasons(&before, &evaluation.pressures) {
             let message = format!("Node {} status is now: {reason}", self.context.facts.node_name);
@@ -123,7 +158,8 @@ impl<'a> EvictionMonitor<'a> {
     }
 
     async fn observe(&self) -> Observations {
-        let (node, images) = (self.context.paths.data().to_owned(), self.image_directory().to_owned());
+        let (node, images) =
+            (self.context.paths.data().to_owned(), self.image_directory().to_owned());
         disk::run_blocking(move || stats::observe(&node, &images)).await.unwrap_or_default()
     }
 
@@ -132,7 +168,9 @@ impl<'a> EvictionMonitor<'a> {
     async fn find_terminating_pod(&self) -> Option<String> {
         let with_volumes = disk::list_names(self.context.paths.all_volumes()).await;
         let is_evicting = |uid: &String| self.context.evictions.borrow().contains_key(uid);
-        let terminating = |pod: Arc<Pod>| pod.metadata.uid.clone().filter(|uid| spec::has_terminated(&pod) || is_evicting(uid));
+        let terminating = |pod: Arc<Pod>| {
+            pod.metadata.uid.clone().filter(|uid| spec::has_terminated(&pod) || is_evicting(uid))
+        };
         self.pods.list().into_iter().filter_map(terminating).find(|uid| with_volumes.contains(uid))
     }
 
@@ -140,7 +178,11 @@ impl<'a> EvictionMonitor<'a> {
     /// removed, up to a timeout.
     async fn is_awaiting_cleanup(&mut self) -> bool {
         let Some((uid, since)) = &self.terminating else { return false };
-        let present = self.pods.list().iter().any(|pod| pod.metadata.uid.as_ref() == Some(uid) && !spec::has_terminated(pod));
+        let present = self
+            .pods
+            .list()
+            .iter()
+            .any(|pod| pod.metadata.uid.as_ref() == Some(uid) && !spec::has_terminated(pod));
         let volumes = self.context.paths.volumes(uid);
         let present = present || disk::run_blocking(move || volumes.exists()).await.unwrap_or(true);
         let waited = self.context.clock.now().duration_since(*since);
@@ -170,7 +212,9 @@ impl<'a> EvictionMonitor<'a> {
 
     /// Evicts the highest-ranked Pod, unless removing the logs of finished Pods frees more.
     async fn evict(&mut self, shortage: &Shortage) {
-        let active = self.pods.list().into_iter().filter(|pod| !spec::has_terminated(pod) && spec::has_started(pod) && !ranking::is_critical(pod));
+        let active = self.pods.list().into_iter().filter(|pod| {
+            !spec::has_terminated(pod) && spec::has_started(pod) && !ranking::is_critical(pod)
+        });
         let mut usages = Vec::new();
         for pod in active {
             let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -179,22 +223,45 @@ impl<'a> EvictionMonitor<'a> {
                 usages.push(self.measure(pod, shortage.signal).await);
             }
         }
-        if self.remove_old_logs(shortage, usages.iter().filter_map(|pod_usage| pod_usage.amount(shortage.signal)).max().unwrap_or(0)).await {
+        if self
+            .remove_old_logs(
+                shortage,
+                usages
+                    .iter()
+                    .filter_map(|pod_usage| pod_usage.amount(shortage.signal))
+                    .max()
+                    .unwrap_or(0),
+            )
+            .await
+        {
             return;
         }
         // Measuring may have taken minutes.
         if self.update_conditions().await.shortage.is_none_or(|now| now.signal != shortage.signal) {
             return;
         }
-        let mut order: Vec<Candidate> = usages.iter().map(|pod_usage| Candidate::new(&pod_usage.pod, shortage.signal, pod_usage.amount(shortage.signal))).collect();
+        let mut order: Vec<Candidate> = usages
+            .iter()
+            .map(|pod_usage| {
+                Candidate::new(&pod_usage.pod, shortage.signal, pod_usage.amount(shortage.signal))
+            })
+            .collect();
         ranking::sort(&mut order);
-        let first = order.first().and_then(|first| usages.iter().find(|pod_usage| pod_usage.pod.metadata.uid.as_deref() == Some(first.uid.as_str())));
+        let first = order.first().and_then(|first| {
+            usages
+                .iter()
+                .find(|pod_usage| pod_usage.pod.metadata.uid.as_deref() == Some(first.uid.as_str()))
+        });
         let Some(pod_usage) = first else {
-            tracing::warn!(signal = shortage.signal.name(), "the node is low on resources, and there is no Pod to evict");
+            tracing::warn!(
+                signal = shortage.signal.name(),
+                "the node is low on resources, and there is no Pod to evict"
+            );
             return;
         };
         let uid = pod_usage.pod.metadata.uid.clone().unwrap_or_default();
-        let message = ranking::eviction_message(&pod_usage.pod, shortage, &pod_usage.shares(shortage.signal));
+        let message =
+            ranking::eviction_message(&pod_usage.pod, shortage, &pod_usage.shares(shortage.signal));
         self.context.evict(&uid, PodEviction { message, by_pressure: true });
         (self.terminating, self.has_waited) = (Some((uid, self.context.clock.now())), false);
     }
@@ -207,15 +274,27 @@ impl<'a> EvictionMonitor<'a> {
             Signal::NodeInodesFree => |size: Size| size.inodes,
             _ => return false,
         };
-        let ended: Vec<Arc<Pod>> = self.pods.list().into_iter().filter(|pod| spec::has_terminated(pod)).collect();
-        let log_dirs: Vec<PathBuf> = ended.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
-        let measure = move |path: &PathBuf| i64::try_from(disk_usage::measure(path).map_or(0, amount)).unwrap_or(i64::MAX);
-        let logs: Vec<i64> = disk::run_blocking(move || log_dirs.iter().map(measure).collect()).await.unwrap_or_default();
+        let ended: Vec<Arc<Pod>> =
+            self.pods.list().into_iter().filter(|pod| spec::has_terminated(pod)).collect();
+        let log_dirs: Vec<PathBuf> =
+            ended.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
+        let measure = move |path: &PathBuf| {
+            i64::try_from(disk_usage::measure(path).map_or(0, amount)).unwrap_or(i64::MAX)
+        };
+        let logs: Vec<i64> = disk::run_blocking(move || log_dirs.iter().map(measure).collect())
+            .await
+            .unwrap_or_default();
         let mut removed_any = false;
-        for pod in old_logs::select_for_removal(&logs, largest, shortage).into_iter().map(|index| &ended[index]) {
+        for pod in old_logs::select_for_removal(&logs, largest, shortage)
+            .into_iter()
+            .map(|index| &ended[index])
+        {
             match disk::remove_directory(&self.context.paths.pod_logs(pod)).await {
                 Ok(()) => {
-                    let message = format!("The node was low on resource: {}. The Pod's logs were removed.", shortage.signal.resource());
+                    let message = format!(
+                        "The node was low on resource: {}. The Pod's logs were removed.",
+                        shortage.signal.resource()
+                    );
                     events::warning(&self.context, pod, None, "LogsRemoved", message);
                     removed_any = true;
                 }
@@ -238,8 +317,18 @@ impl<'a> EvictionMonitor<'a> {
     fn publish_node_event(&self, event_type: EventType, reason: &str, message: String) {
         let name = self.context.facts.node_name.clone();
         // Like upstream, use the node name as the UID, which the agent may not know.
-        let object = ObjectReference { kind: Some("Node".into()), name: Some(name.clone()), uid: Some(name), ..ObjectReference::default() };
-        self.context.recorder.publish(EventNote { object, event_type, reason: reason.into(), message });
+        let object = ObjectReference {
+            kind: Some("Node".into()),
+            name: Some(name.clone()),
+            uid: Some(name),
+            ..ObjectReference::default()
+        };
+        self.context.recorder.publish(EventNote {
+            object,
+            event_type,
+            reason: reason.into(),
+            message,
+        });
     }
 }
 
@@ -250,7 +339,9 @@ impl PodUsage {
         match signal {
             Signal::MemoryAvailable => self.processes.as_ref().map(|usage| usage.memory_bytes),
             Signal::PidsAvailable => self.processes.as_ref().map(|usage| usage.processes),
-            Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => Some(to_i64(self.disk.bytes())),
+            Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => {
+                Some(to_i64(self.disk.bytes()))
+            }
             Signal::NodeInodesFree | Signal::ImageInodesFree => Some(to_i64(self.disk.inodes)),
         }
     }
@@ -259,11 +350,18 @@ impl PodUsage {
         match signal {
             Signal::MemoryAvailable => {
                 let containers = self.processes.iter().flat_map(|usage| &usage.containers);
-                containers.map(|(container, bytes)| ContainerUsage { container, bytes: *bytes }).collect()
+                containers
+                    .map(|(container, bytes)| ContainerUsage { container, bytes: *bytes })
+                    .collect()
             }
             Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => {
                 let containers = self.disk.usage.containers.iter();
-                containers.map(|(container, bytes)| ContainerUsage { container, bytes: i64::try_from(*bytes).unwrap_or(i64::MAX) }).collect()
+                containers
+                    .map(|(container, bytes)| ContainerUsage {
+                        container,
+                        bytes: i64::try_from(*bytes).unwrap_or(i64::MAX),
+                    })
+                    .collect()
             }
             _ => Vec::new(),
         }
@@ -290,8 +388,12 @@ mod tests {
 
     #[test]
     fn reports_condition_transitions() {
-        let [memory, disk] = [Pressures::from([Pressure::Memory]), Pressures::from([Pressure::Disk])];
+        let [memory, disk] =
+            [Pressures::from([Pressure::Memory]), Pressures::from([Pressure::Disk])];
         assert_eq!(transition_reasons(&memory, &memory), Vec::<&str>::new());
-        assert_eq!(transition_reasons(&memory, &disk), ["NodeHasSufficientMemory", "NodeHasDiskPressure"]);
+        assert_eq!(
+            transition_reasons(&memory, &disk),
+            ["NodeHasSufficientMemory", "NodeHasDiskPressure"]
+        );
     }
 }

@@ -3,23 +3,23 @@
 //! Pods with limits are measured periodically, one at a time. Other Pods are measured only under
 //! disk pressure.
 
-use std::convert::Infallible;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::Cache;
 use tokio::time::Instant;
 
-use crate::context::Context;
-use crate::host::disk;
-use crate::host::disk_usage::{self, Size};
-use crate::limits::{DISK_USAGE_PERIOD, DISK_USAGE_PAUSE_FACTOR};
-use crate::pod::observed::PodEviction;
-use crate::pod::spec;
-use crate::pressure::storage_limits::{self, Usage};
-use crate::resolve::container::container_id;
+use crate::{
+    context::Context,
+    host::{
+        disk,
+        disk_usage::{self, Size},
+    },
+    limits::{DISK_USAGE_PAUSE_FACTOR, DISK_USAGE_PERIOD},
+    pod::{observed::PodEviction, spec},
+    pressure::storage_limits::{self, Usage},
+    resolve::container::container_id,
+};
 
 /// Periodically evicts Pods that exceed their storage limits.
 pub async fn enforce_limits(context: Arc<Context>, pods: Cache<Pod>) -> Infallible {
@@ -31,8 +31,12 @@ pub async fn enforce_limits(context: Arc<Context>, pods: Cache<Pod>) -> Infallib
             if spec::has_terminated(&pod) || !storage_limits::is_limited(&pod) {
                 continue;
             }
-            if let Some(message) = storage_limits::check(&pod, &measure(&context, &pod).await.usage) {
-                context.evict(pod.metadata.uid.as_deref().unwrap_or_default(), PodEviction { message, by_pressure: false });
+            if let Some(message) = storage_limits::check(&pod, &measure(&context, &pod).await.usage)
+            {
+                context.evict(
+                    pod.metadata.uid.as_deref().unwrap_or_default(),
+                    PodEviction { message, by_pressure: false },
+                );
             }
         }
         pause = pause_after(start.elapsed());
@@ -56,7 +60,11 @@ pub struct PodDiskUsage {
 impl PodDiskUsage {
     /// Returns the total across containers and volumes.
     pub fn bytes(&self) -> u64 {
-        self.usage.containers.values().chain(self.usage.volumes.values()).fold(0, |sum, bytes| sum.saturating_add(*bytes))
+        self.usage
+            .containers
+            .values()
+            .chain(self.usage.volumes.values())
+            .fold(0, |sum, bytes| sum.saturating_add(*bytes))
     }
 }
 
@@ -64,7 +72,8 @@ impl PodDiskUsage {
 pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
     let mut total = PodDiskUsage::default();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let volumes: Vec<String> = storage_limits::volumes(pod).map(|volume| volume.name.clone()).collect();
+    let volumes: Vec<String> =
+        storage_limits::volumes(pod).map(|volume| volume.name.clone()).collect();
     for volume in volumes {
         let path = context.paths.volumes(uid).join(&volume);
         let size = size_of(path).await;
@@ -74,12 +83,14 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
     for (container, attempt) in latest_attempts(pod) {
         let logs = size_of(context.paths.container_logs(pod, &container)).await;
         // Only the writable layer counts, and only running containers have one.
-        let writable_layer = match context.runtime.writable_layer(&container_id(uid, &container, attempt)).await {
-            Ok(Some(directory)) => size_of(directory).await,
-            _ => Size::default(),
-        };
+        let writable_layer =
+            match context.runtime.writable_layer(&container_id(uid, &container, attempt)).await {
+                Ok(Some(directory)) => size_of(directory).await,
+                _ => Size::default(),
+            };
         total.usage.containers.insert(container, logs.bytes.saturating_add(writable_layer.bytes));
-        total.inodes = total.inodes.saturating_add(logs.inodes).saturating_add(writable_layer.inodes);
+        total.inodes =
+            total.inodes.saturating_add(logs.inodes).saturating_add(writable_layer.inodes);
     }
     total
 }
@@ -87,11 +98,15 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
 /// Returns each container's name and latest attempt number.
 fn latest_attempts(pod: &Pod) -> Vec<(String, u32)> {
     let Some(status) = pod.status.as_ref() else { return Vec::new() };
-    spec::container_statuses(status).map(|status| (status.name.clone(), u32::try_from(status.restart_count).unwrap_or(0))).collect()
+    spec::container_statuses(status)
+        .map(|status| (status.name.clone(), u32::try_from(status.restart_count).unwrap_or(0)))
+        .collect()
 }
 
 async fn size_of(path: PathBuf) -> Size {
-    disk::run_blocking(move || disk_usage::measure(&path).unwrap_or_default()).await.unwrap_or_default()
+    disk::run_blocking(move || disk_usage::measure(&path).unwrap_or_default())
+        .await
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

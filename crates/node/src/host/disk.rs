@@ -3,8 +3,10 @@
 //! On a current-thread runtime (simulations) the operations run inline, because the timing of other
 //! threads would make runs nondeterministic.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use piecework_fs::remove_tree;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
@@ -15,7 +17,9 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// # Errors
 ///
 /// Fails if the closure panics.
-pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+pub async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => Ok(work()),
         _ => tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string()),
@@ -26,7 +30,8 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
 pub async fn list_names(directory: PathBuf) -> Vec<String> {
     let read = move || {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-        let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        let mut names: Vec<String> =
+            entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         names.sort_unstable();
         names
     };
@@ -60,7 +65,11 @@ pub async fn remove_directories(paths: Vec<PathBuf>) {
     let remove = move || {
         for path in paths {
             if let Err(error) = remove_if_exists(&path) {
-                tracing::warn!(%error, path = %path.display(), "failed to remove Pod files; will retry at the next agent start");
+                tracing::warn!(
+                    %error,
+                    path = %path.display(),
+                    "failed to remove Pod files; will retry at the next agent start"
+                );
             }
         }
     };

@@ -4,13 +4,17 @@
 //! uses descriptor-relative paths to avoid `PATH_MAX`, and keeps a bounded number of directories
 //! open.
 
-use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
-use std::fs::{File, OpenOptions};
-use std::io;
-use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
+    fs::{File, OpenOptions},
+    io,
+    os::{
+        fd::{AsFd, AsRawFd},
+        unix::fs::{MetadataExt, OpenOptionsExt},
+    },
+    path::{Path, PathBuf},
+};
 
 use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxAttributes, StatxFlags, statx};
 
@@ -58,7 +62,10 @@ pub fn measure(path: &Path) -> io::Result<Size> {
             let is_directory = FileType::from_raw_mode(inner.stx_mode.into()).is_dir();
             // Count hard links once (conda and uv create many). Inode numbers are only unique per
             // btrfs subvolume, so the key includes the device.
-            if is_directory || inner.stx_nlink <= 1 || hard_links.insert((inner.stx_dev_minor, inner.stx_ino)) {
+            if is_directory
+                || inner.stx_nlink <= 1
+                || hard_links.insert((inner.stx_dev_minor, inner.stx_ino))
+            {
                 sum.add(&inner);
             }
             if is_directory {
@@ -67,7 +74,8 @@ pub fn measure(path: &Path) -> io::Result<Size> {
         }
         Level { open: Some(directory), inode, pending }
     };
-    let mut stack: Vec<Level> = open(path).map(|directory| enter(directory, top.stx_ino)).into_iter().collect();
+    let mut stack: Vec<Level> =
+        open(path).map(|directory| enter(directory, top.stx_ino)).into_iter().collect();
     while let Some(mut level) = stack.pop() {
         let Some(directory) = &level.open else { continue };
         if let Some((name, inode)) = level.pending.pop() {
@@ -77,7 +85,9 @@ pub fn measure(path: &Path) -> io::Result<Size> {
             }
             stack.extend([level].into_iter().chain(inner));
         } else if let Some(parent) = stack.last_mut().filter(|parent| parent.open.is_none()) {
-            parent.open = open(&fd_path(directory, "..")).filter(|reopened| reopened.metadata().is_ok_and(|reopened| reopened.ino() == parent.inode));
+            parent.open = open(&fd_path(directory, "..")).filter(|reopened| {
+                reopened.metadata().is_ok_and(|reopened| reopened.ino() == parent.inode)
+            });
         }
     }
     Ok(sum)
@@ -130,7 +140,14 @@ mod tests {
         std::fs::create_dir_all(&dead).unwrap();
         // The FUSE device is never read, so every request hangs.
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
-        nix::mount::mount(Some("dead"), &dead, Some("fuse"), nix::mount::MsFlags::empty(), Some(options.as_str())).unwrap();
+        nix::mount::mount(
+            Some("dead"),
+            &dead,
+            Some("fuse"),
+            nix::mount::MsFlags::empty(),
+            Some(options.as_str()),
+        )
+        .unwrap();
         assert_eq!([&outer, &dead].map(|path| measure(path).unwrap().inodes), [1, 0]);
         crate::volumes::setup::remove_all(&outer).unwrap();
         assert!(!outer.exists());

@@ -1,7 +1,6 @@
 //! Reads the host's capacity, OS details and identifiers. Unreadable values are empty or zero.
 
-use std::fs;
-use std::path::Path;
+use std::{fs, path::Path};
 
 /// Host information, read once at startup. Restart the agent to pick up changes such as added
 /// memory.
@@ -21,25 +20,38 @@ pub struct HostInfo {
 }
 
 /// Sources of the system UUID, as used upstream. Not every host exposes a DMI table.
-const SYSTEM_UUID_PATHS: [&str; 4] =
-    ["/sys/class/dmi/id/product_uuid", "/proc/device-tree/system-id", "/proc/device-tree/vm,uuid", "/etc/machine-id"];
+const SYSTEM_UUID_PATHS: [&str; 4] = [
+    "/sys/class/dmi/id/product_uuid",
+    "/proc/device-tree/system-id",
+    "/proc/device-tree/vm,uuid",
+    "/etc/machine-id",
+];
 
 impl HostInfo {
     /// Reads the host information. The filesystem containing `data` determines the ephemeral
     /// storage capacity.
     pub fn read(data: &Path) -> Self {
         let name = nix::sys::utsname::uname().ok();
-        let text = |value: Option<&std::ffi::OsStr>| value.map(|value| value.to_string_lossy().into_owned()).unwrap_or_default();
+        let text = |value: Option<&std::ffi::OsStr>| {
+            value.map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
+        };
         HostInfo {
             hostname: text(name.as_ref().map(|name| name.nodename())),
             kernel: text(name.as_ref().map(|name| name.release())),
-            cpus: std::thread::available_parallelism().map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
+            cpus: std::thread::available_parallelism()
+                .map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
             memory_bytes: parse_total_memory(&read_trimmed("/proc/meminfo")),
-            storage_bytes: nix::sys::statvfs::statvfs(data)
-                .map_or(0, |stat| i64::try_from(stat.blocks().saturating_mul(stat.fragment_size())).unwrap_or(i64::MAX)),
+            storage_bytes: nix::sys::statvfs::statvfs(data).map_or(0, |stat| {
+                i64::try_from(stat.blocks().saturating_mul(stat.fragment_size()))
+                    .unwrap_or(i64::MAX)
+            }),
             os_image: parse_os_image(&read_trimmed("/etc/os-release")),
             machine_id: read_trimmed("/etc/machine-id"),
-            system_uuid: SYSTEM_UUID_PATHS.into_iter().map(read_trimmed).find(|id| !id.is_empty()).unwrap_or_default(),
+            system_uuid: SYSTEM_UUID_PATHS
+                .into_iter()
+                .map(read_trimmed)
+                .find(|id| !id.is_empty())
+                .unwrap_or_default(),
             boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
             architecture: piecework_images::architecture(),
         }
@@ -48,7 +60,9 @@ impl HostInfo {
 
 fn read_trimmed(path: &str) -> String {
     // Device tree strings are NUL-terminated.
-    fs::read_to_string(path).map(|text| text.trim_end_matches('\0').trim().to_owned()).unwrap_or_default()
+    fs::read_to_string(path)
+        .map(|text| text.trim_end_matches('\0').trim().to_owned())
+        .unwrap_or_default()
 }
 
 /// Parses `MemTotal: N kB` into bytes.
@@ -76,12 +90,21 @@ mod tests {
     fn parses_system_files() {
         assert_eq!(parse_total_memory("MemFree: 1 kB\nMemTotal:       16384 kB\n"), 16_777_216);
         assert_eq!(parse_total_memory(""), 0);
-        assert_eq!(parse_os_image("ID=debian\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n"), "Debian GNU/Linux 12");
+        assert_eq!(
+            parse_os_image("ID=debian\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n"),
+            "Debian GNU/Linux 12"
+        );
     }
 
     #[test]
     fn reads_host_capacity() {
         let info = HostInfo::read(Path::new("/"));
-        assert!(info.cpus > 0 && info.memory_bytes > 0 && info.storage_bytes > 0 && !info.kernel.is_empty(), "{info:?}");
+        assert!(
+            info.cpus > 0
+                && info.memory_bytes > 0
+                && info.storage_bytes > 0
+                && !info.kernel.is_empty(),
+            "{info:?}"
+        );
     }
 }

@@ -61,7 +61,10 @@ impl Paths {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let name = piecework_api::text::truncate(name, (libc::NAME_MAX as usize).saturating_sub(namespace.len() + uid.len() + "__".len()));
+        let name = piecework_api::text::truncate(
+            name,
+            (libc::NAME_MAX as usize).saturating_sub(namespace.len() + uid.len() + "__".len()),
+        );
         self.logs().join(sanitize(&format!("{namespace}_{name}_{uid}")))
     }
 
@@ -83,7 +86,11 @@ impl Paths {
 /// trusted to enforce that.
 fn sanitize(name: &str) -> String {
     let sanitized: String = name.replace(['/', '\0'], "_");
-    if sanitized.starts_with('.') || sanitized.is_empty() { format!("_{sanitized}") } else { sanitized }
+    if sanitized.starts_with('.') || sanitized.is_empty() {
+        format!("_{sanitized}")
+    } else {
+        sanitized
+    }
 }
 
 /// Extracts the Pod UID from the name of a log directory.
@@ -106,7 +113,8 @@ mod tests {
     #[test]
     fn log_directory_name_fits_name_max() {
         let (mut pod, uid) = (Pod::default(), "u".repeat(36));
-        (pod.metadata.namespace, pod.metadata.name, pod.metadata.uid) = (Some("n".repeat(63)), Some("p".repeat(253)), Some(uid.clone()));
+        (pod.metadata.namespace, pod.metadata.name, pod.metadata.uid) =
+            (Some("n".repeat(63)), Some("p".repeat(253)), Some(uid.clone()));
         let logs = Paths::new(PathBuf::from("/d")).pod_logs(&pod);
         let name = logs.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         assert_eq!((name.len(), uid_of_log_directory(name)), (255, Some(uid.as_str())));

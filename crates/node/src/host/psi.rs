@@ -2,12 +2,16 @@
 //!
 //! A thread polls the trigger, because tokio has no safe way to wait for `POLLPRI` on a file.
 
-use std::fs::File;
-use std::io::{self, PipeReader, PipeWriter, Write};
-use std::sync::Arc;
+use std::{
+    fs::File,
+    io::{self, PipeReader, PipeWriter, Write},
+    sync::Arc,
+};
 
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::retry_on_intr;
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::retry_on_intr,
+};
 use tokio::sync::Notify;
 
 /// 200 ms of stalls within 2 s. Windows that are multiples of 2 s need no privileges.
@@ -24,7 +28,8 @@ impl MemoryStalls {
     /// Registers the trigger. On a kernel without PSI, no stall is ever reported.
     pub fn watch() -> Self {
         let stalls = Arc::new(Notify::new());
-        let stop = spawn_poller(Arc::clone(&stalls)).inspect_err(|error| tracing::debug!(%error, "memory PSI is unavailable"));
+        let stop = spawn_poller(Arc::clone(&stalls))
+            .inspect_err(|error| tracing::debug!(%error, "memory PSI is unavailable"));
         Self { stalls, _stop: stop.ok() }
     }
 

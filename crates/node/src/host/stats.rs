@@ -1,7 +1,6 @@
 //! Reads the host's available memory, disk space, inodes and PIDs.
 
-use std::fs;
-use std::path::Path;
+use std::{fs, path::Path};
 
 use piecework_runtime::pids;
 
@@ -13,17 +12,37 @@ use crate::pressure::signal::{Observations, Observed, Signal};
 pub fn observe(node: &Path, images: &Path) -> Observations {
     let mut observations = Observations::new();
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    observations.extend(parse_memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)));
-    observations.extend(pids::capacity().and_then(|capacity| parse_pids(capacity, &read("/proc/loadavg"))).map(|pids| (Signal::PidsAvailable, pids)));
-    let disks = [(node, Signal::NodeDiskAvailable, Signal::NodeInodesFree), (images, Signal::ImageDiskAvailable, Signal::ImageInodesFree)];
+    observations.extend(
+        parse_memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)),
+    );
+    observations.extend(
+        pids::capacity()
+            .and_then(|capacity| parse_pids(capacity, &read("/proc/loadavg")))
+            .map(|pids| (Signal::PidsAvailable, pids)),
+    );
+    let disks = [
+        (node, Signal::NodeDiskAvailable, Signal::NodeInodesFree),
+        (images, Signal::ImageDiskAvailable, Signal::ImageInodesFree),
+    ];
     for (path, bytes, inodes) in disks {
         let Ok(stat) = nix::sys::statvfs::statvfs(path) else { continue };
-        let size = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.fragment_size())).unwrap_or(i64::MAX);
+        let size = |blocks: u64| {
+            i64::try_from(blocks.saturating_mul(stat.fragment_size())).unwrap_or(i64::MAX)
+        };
         let count = |inodes: u64| i64::try_from(inodes).unwrap_or(i64::MAX);
-        observations.insert(bytes, Observed { available: size(stat.blocks_available()), capacity: size(stat.blocks()) });
+        observations.insert(
+            bytes,
+            Observed { available: size(stat.blocks_available()), capacity: size(stat.blocks()) },
+        );
         // Some filesystems (btrfs) have no fixed inode count.
         if stat.files() > 0 {
-            observations.insert(inodes, Observed { available: count(stat.files_available()), capacity: count(stat.files()) });
+            observations.insert(
+                inodes,
+                Observed {
+                    available: count(stat.files_available()),
+                    capacity: count(stat.files()),
+                },
+            );
         }
     }
     observations
@@ -40,7 +59,12 @@ pub fn share_filesystem(one: &Path, other: &Path) -> bool {
 fn parse_memory(meminfo: &str) -> Option<Observed> {
     let bytes = |name: &str| {
         let rest = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-        rest.trim().strip_suffix("kB")?.trim().parse::<i64>().ok().map(|kibibytes| kibibytes.saturating_mul(1024))
+        rest.trim()
+            .strip_suffix("kB")?
+            .trim()
+            .parse::<i64>()
+            .ok()
+            .map(|kibibytes| kibibytes.saturating_mul(1024))
     };
     Some(Observed { available: bytes("MemAvailable")?, capacity: bytes("MemTotal")? })
 }
@@ -60,9 +84,15 @@ mod tests {
     #[test]
     fn parses_proc_files() {
         let meminfo = "MemTotal:       1000 kB\nMemFree:        1 kB\nMemAvailable:    400 kB\n";
-        assert_eq!(parse_memory(meminfo), Some(Observed { available: 400 << 10, capacity: 1000 << 10 }));
+        assert_eq!(
+            parse_memory(meminfo),
+            Some(Observed { available: 400 << 10, capacity: 1000 << 10 })
+        );
         assert_eq!(parse_memory(""), None);
-        assert_eq!(parse_pids(1000, "0.00 0.01 0.05 1/234 9999\n"), Some(Observed { available: 766, capacity: 1000 }));
+        assert_eq!(
+            parse_pids(1000, "0.00 0.01 0.05 1/234 9999\n"),
+            Some(Observed { available: 766, capacity: 1000 })
+        );
         assert_eq!(parse_pids(1000, ""), None);
     }
 
@@ -70,9 +100,16 @@ mod tests {
     fn observes_host_resources() {
         let observations = observe(Path::new("/"), Path::new("/nowhere"));
         for signal in [Signal::MemoryAvailable, Signal::NodeDiskAvailable, Signal::PidsAvailable] {
-            assert!(observations[&signal].available > 0 && observations[&signal].available <= observations[&signal].capacity, "{signal:?} {observations:?}");
+            assert!(
+                observations[&signal].available > 0
+                    && observations[&signal].available <= observations[&signal].capacity,
+                "{signal:?} {observations:?}"
+            );
         }
         assert!(!observations.contains_key(&Signal::ImageDiskAvailable));
-        assert!(share_filesystem(Path::new("/proc"), Path::new("/proc/self")) && !share_filesystem(Path::new("/proc"), Path::new("/sys")));
+        assert!(
+            share_filesystem(Path::new("/proc"), Path::new("/proc/self"))
+                && !share_filesystem(Path::new("/proc"), Path::new("/sys"))
+        );
     }
 }

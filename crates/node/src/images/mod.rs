@@ -3,12 +3,11 @@
 
 pub mod stop_signal;
 
-use std::path::Path;
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
-use piecework_images::reference::Reference;
-use piecework_images::registry::Keyring;
-use piecework_images::{Error, Image, ImageConfig, ImageStore, host};
+use piecework_images::{
+    Error, Image, ImageConfig, ImageStore, host, reference::Reference, registry::Keyring,
+};
 use piecework_runtime::cri::images::{RuntimeImage, RuntimeImages};
 
 /// The image backend of the node.
@@ -52,15 +51,21 @@ impl Images {
     pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
         match self {
             Images::Store(store) => store.pull_with(reference, keyring).await,
-            Images::Runtime(_) if host::is_host_image(reference) => {
-                Err(Error::Invalid(format!("the image {} needs piecework's own runtime", host::NAME)))
-            }
+            Images::Runtime(_) if host::is_host_image(reference) => Err(Error::Invalid(format!(
+                "the image {} needs piecework's own runtime",
+                host::NAME
+            ))),
             Images::Runtime(runtime) => {
                 let parsed = Reference::parse(reference)?;
                 let credentials = keyring.resolve(&parsed.registry, &parsed.repository).await;
-                let warning = credentials.warning.map(|warning| format!("; {warning}")).unwrap_or_default();
-                let pulled = runtime.pull_image(&parsed.to_string(), &credentials.credentials).await;
-                pulled.map(convert_image).map_err(|error| Error::Pull { reference: parsed.to_string(), message: format!("{error}{warning}") })
+                let warning =
+                    credentials.warning.map(|warning| format!("; {warning}")).unwrap_or_default();
+                let pulled =
+                    runtime.pull_image(&parsed.to_string(), &credentials.credentials).await;
+                pulled.map(convert_image).map_err(|error| Error::Pull {
+                    reference: parsed.to_string(),
+                    message: format!("{error}{warning}"),
+                })
             }
         }
     }
@@ -75,8 +80,17 @@ impl Images {
             Images::Store(store) => store.list().await,
             Images::Runtime(runtime) => {
                 // Only images marked as pulled are garbage collected.
-                let convert = |entry: RuntimeImage| Image { pulled: entry.is_collectable, ..convert_image(entry) };
-                Ok(runtime.list_images().await.map_err(convert_error)?.into_iter().map(convert).collect())
+                let convert = |entry: RuntimeImage| Image {
+                    pulled: entry.is_collectable,
+                    ..convert_image(entry)
+                };
+                Ok(runtime
+                    .list_images()
+                    .await
+                    .map_err(convert_error)?
+                    .into_iter()
+                    .map(convert)
+                    .collect())
             }
         }
     }
@@ -89,7 +103,9 @@ impl Images {
     pub async fn remove(&self, id: &str) -> Result<bool, Error> {
         match self {
             Images::Store(store) => store.remove_if_idle(id).await,
-            Images::Runtime(runtime) => runtime.remove_image(id).await.map(|()| true).map_err(convert_error),
+            Images::Runtime(runtime) => {
+                runtime.remove_image(id).await.map(|()| true).map_err(convert_error)
+            }
         }
     }
 
@@ -120,8 +136,28 @@ fn convert_error(error: piecework_runtime::Error) -> Error {
 }
 
 fn convert_image(runtime_image: RuntimeImage) -> Image {
-    let RuntimeImage { id, references, size_bytes, entrypoint, cmd, env, working_dir, user, stop_signal, .. } = runtime_image;
-    let config = ImageConfig { entrypoint, cmd, env, working_dir, user, stop_signal, volumes: Vec::new() };
+    let RuntimeImage {
+        id,
+        references,
+        size_bytes,
+        entrypoint,
+        cmd,
+        env,
+        working_dir,
+        user,
+        stop_signal,
+        ..
+    } = runtime_image;
+    let config =
+        ImageConfig { entrypoint, cmd, env, working_dir, user, stop_signal, volumes: Vec::new() };
     // As upstream, pull policy `Always` contacts the registry for every image.
-    Image { id, references, digests: Vec::new(), size_bytes, layers: Vec::new(), config, pulled: true }
+    Image {
+        id,
+        references,
+        digests: Vec::new(),
+        size_bytes,
+        layers: Vec::new(),
+        config,
+        pulled: true,
+    }
 }

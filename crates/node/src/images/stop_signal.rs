@@ -13,7 +13,9 @@ const RTMAX: i32 = 64;
 /// Returns the container's `lifecycle.stopSignal`, falling back to the image's stop signal and then
 /// SIGTERM.
 pub async fn resolve(images: &Images, container: Option<&Container>, image: Option<&str>) -> i32 {
-    let configured = container.and_then(|container| container.lifecycle.as_ref()).and_then(|lifecycle| lifecycle.stop_signal.as_deref());
+    let configured = container
+        .and_then(|container| container.lifecycle.as_ref())
+        .and_then(|lifecycle| lifecycle.stop_signal.as_deref());
     if let Some(number) = configured.and_then(parse_signal) {
         return number;
     }
@@ -22,7 +24,9 @@ pub async fn resolve(images: &Images, container: Option<&Container>, image: Opti
     }
     let Some(image) = image.filter(|image| !image.is_empty()) else { return SIGTERM };
     match images.get(image).await {
-        Ok(Some(image)) => image.config.stop_signal.as_deref().and_then(parse_signal).unwrap_or(SIGTERM),
+        Ok(Some(image)) => {
+            image.config.stop_signal.as_deref().and_then(parse_signal).unwrap_or(SIGTERM)
+        }
         _ => SIGTERM,
     }
 }

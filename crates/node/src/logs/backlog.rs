@@ -3,10 +3,7 @@
 //! An open file stays readable after the shim deletes it. Such files use disk space that is not
 //! charged to any Pod, so they are limited by a node-wide budget.
 
-use std::collections::VecDeque;
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::{collections::VecDeque, io, path::Path, sync::Arc};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -43,7 +40,12 @@ impl<'a> Backlog<'a> {
     /// Creates a backlog of the segments `following` the segment `first`, which is being read.
     pub fn new(path: &'a Path, first: &Segment, following: VecDeque<Segment>) -> Self {
         let newest = following.back().unwrap_or(first).inode;
-        Backlog { path, segments: following.into_iter().map(|segment| (segment, None)).collect(), current: first.inode, newest }
+        Backlog {
+            path,
+            segments: following.into_iter().map(|segment| (segment, None)).collect(),
+            current: first.inode,
+            newest,
+        }
     }
 
     pub fn next(&mut self) -> Option<Segment> {
@@ -58,7 +60,10 @@ impl<'a> Backlog<'a> {
     ///
     /// Fails if the segments cannot be listed or opened.
     pub async fn refill(&mut self) -> io::Result<bool> {
-        segments::open_after(self.path, self.newest).await?.into_iter().for_each(|segment| self.push(segment, None));
+        segments::open_after(self.path, self.newest)
+            .await?
+            .into_iter()
+            .for_each(|segment| self.push(segment, None));
         Ok(!self.segments.is_empty())
     }
 
@@ -97,17 +102,23 @@ mod tests {
     use piecework_api::pod::LOG_GAP;
     use tokio::sync::mpsc;
 
-    use super::super::options::LogOptions;
-    use super::super::stream::send_watched;
-    use super::super::tests::{LOG, next, rotate, write};
-    use super::*;
+    use super::{
+        super::{
+            options::LogOptions,
+            stream::send_watched,
+            tests::{LOG, next, rotate, write},
+        },
+        *,
+    };
     use crate::limits::{LOG_POLL_PERIOD, LOG_STALL_TIMEOUT};
 
     #[tokio::test(start_paused = true)]
     async fn stalled_reader_yields_budget_to_active_reader() {
         // (how long the first reader has stalled when the second needs the budget, which readers
         // see a gap)
-        for (pause, expected) in [(LOG_POLL_PERIOD, [false, true]), (LOG_STALL_TIMEOUT, [true, false])] {
+        for (pause, expected) in
+            [(LOG_POLL_PERIOD, [false, true]), (LOG_STALL_TIMEOUT, [true, false])]
+        {
             let (budget, mut followers) = (Arc::new(RetentionBudget::new(1)), Vec::new());
             for pause in [pause, LOG_POLL_PERIOD] {
                 let directory = tempfile::tempdir().unwrap();
@@ -117,7 +128,9 @@ mod tests {
                 sender.try_send(Ok(Bytes::new())).unwrap();
                 let (followed, budget) = (path.clone(), Arc::clone(&budget));
                 let options = LogOptions { follow: true, whole: true, ..LogOptions::default() };
-                tokio::spawn(async move { send_watched(&followed, &options, &budget, None, async {}, &sender).await });
+                tokio::spawn(async move {
+                    send_watched(&followed, &options, &budget, None, async {}, &sender).await
+                });
                 for number in [1, 2, 3] {
                     tokio::time::sleep(LOG_POLL_PERIOD * 4).await;
                     rotate(&path, number);
@@ -134,7 +147,11 @@ mod tests {
                 while let Some(chunk) = next(&mut receiver).await {
                     text += &chunk;
                 }
-                assert_eq!((text.contains(LOG_GAP), text.matches("four").count()), (has_gap, if has_gap { 3 } else { 4 }), "{pause:?}");
+                assert_eq!(
+                    (text.contains(LOG_GAP), text.matches("four").count()),
+                    (has_gap, if has_gap { 3 } else { 4 }),
+                    "{pause:?}"
+                );
             }
         }
     }

@@ -55,7 +55,10 @@ mod tests {
     fn parses_lines() {
         let line = |stream, partial, content: &'static [u8]| Some((stream, partial, content));
         let cases: [(&[u8], Option<Parts>); 8] = [
-            (b"2024-01-01T00:00:00.5Z stdout F hello world\n", line(Stream::Stdout, false, b"hello world")),
+            (
+                b"2024-01-01T00:00:00.5Z stdout F hello world\n",
+                line(Stream::Stdout, false, b"hello world"),
+            ),
             (b"2024-01-01T00:00:00.5Z stderr P x", line(Stream::Stderr, true, b"x")),
             (b"2024-01-01T00:00:00.5Z stdout F \n", line(Stream::Stdout, false, b"")),
             (b"2024-01-01T00:00:00.5Z stdout F", line(Stream::Stdout, false, b"")),
@@ -65,7 +68,11 @@ mod tests {
             (b"", None),
         ];
         for (bytes, expected) in cases {
-            assert_eq!(parse(bytes).map(|line| (line.stream, line.partial, line.content)), expected, "{bytes:?}");
+            assert_eq!(
+                parse(bytes).map(|line| (line.stream, line.partial, line.content)),
+                expected,
+                "{bytes:?}"
+            );
         }
     }
 }

@@ -50,15 +50,22 @@ impl Query {
     ///
     /// Returns a message that names the invalid parameter.
     pub fn options(&self, now: Timestamp) -> Result<LogOptions, String> {
-        let since = match (self.since_seconds, self.since_time.as_deref().filter(|text| !text.is_empty())) {
-            (Some(_), Some(_)) => return Err("at most one of sinceTime or sinceSeconds may be specified".into()),
+        let since = match (
+            self.since_seconds,
+            self.since_time.as_deref().filter(|text| !text.is_empty()),
+        ) {
+            (Some(_), Some(_)) => {
+                return Err("at most one of sinceTime or sinceSeconds may be specified".into());
+            }
             (Some(seconds), None) => {
                 if seconds < 1 {
                     return Err("sinceSeconds must be greater than 0".into());
                 }
                 now.saturating_sub(SignedDuration::from_secs(seconds)).ok()
             }
-            (None, Some(text)) => Some(text.parse().map_err(|error| format!("sinceTime {text:?}: {error}"))?),
+            (None, Some(text)) => {
+                Some(text.parse().map_err(|error| format!("sinceTime {text:?}: {error}"))?)
+            }
             (None, None) => None,
         };
         if self.limit_bytes == Some(0) {
@@ -95,13 +102,22 @@ mod tests {
     #[test]
     fn validates_queries() {
         let now: Timestamp = "2024-01-01T01:00:00Z".parse().unwrap();
-        let query = Query { follow: Some("true".into()), since_seconds: Some(3600), timestamps: Some("1".into()), ..Query::default() };
+        let query = Query {
+            follow: Some("true".into()),
+            since_seconds: Some(3600),
+            timestamps: Some("1".into()),
+            ..Query::default()
+        };
         let parsed = query.options(now).unwrap();
         assert!(parsed.follow && parsed.timestamps);
         assert_eq!(parsed.since.unwrap().to_string(), "2024-01-01T00:00:00Z");
         let invalid = [
             Query { since_seconds: Some(0), ..Query::default() },
-            Query { since_seconds: Some(1), since_time: Some("2024-01-01T00:00:00Z".into()), ..Query::default() },
+            Query {
+                since_seconds: Some(1),
+                since_time: Some("2024-01-01T00:00:00Z".into()),
+                ..Query::default()
+            },
             Query { since_time: Some("yesterday".into()), ..Query::default() },
             Query { limit_bytes: Some(0), ..Query::default() },
             Query { stream: Some("stdin".into()), ..Query::default() },

@@ -5,9 +5,11 @@
 //! rotation: it leaves no gaps and returns each file once, although a file has two names
 //! mid-rotation.
 
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::{
+    io::{self, ErrorKind},
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
 
 use piecework_runtime::log_rotation::{self, rotated_path};
 use tokio::fs::File;
@@ -50,7 +52,8 @@ pub async fn open_all(path: &Path) -> io::Result<Vec<Segment>> {
                 Err(error) => return Err(error),
             }
         }
-        let current = Segment::open(path, numbers.last().map_or(1, |last| last.saturating_add(1))).await?;
+        let current =
+            Segment::open(path, numbers.last().map_or(1, |last| last.saturating_add(1))).await?;
         // An external runtime keeps writing to the old file until it is asked to reopen the log.
         if segments.is_empty() || current.file.metadata().await?.len() > 0 {
             segments.push(current);

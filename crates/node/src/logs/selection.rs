@@ -18,26 +18,39 @@ pub struct NoLog {
 ///
 /// Returns 400 if the container is unknown or has no matching attempt, and 404 if its log is
 /// missing from this node.
-pub fn select_attempt(pod: &Pod, container: &str, previous: bool, files: &[u32]) -> Result<u32, NoLog> {
+pub fn select_attempt(
+    pod: &Pod,
+    container: &str,
+    previous: bool,
+    files: &[u32],
+) -> Result<u32, NoLog> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let bad_request = |message: String| Err(NoLog { code: 400, message });
     if !spec::has_container(pod, container) {
         return bad_request(format!("container {container} is not valid for pod {name}"));
     }
-    let container_status = pod.status.as_ref().and_then(|status| spec::container_statuses(status).find(|status| status.name == container));
+    let container_status = pod.status.as_ref().and_then(|status| {
+        spec::container_statuses(status).find(|status| status.name == container)
+    });
     if previous {
         // While the container awaits a restart, its latest attempt counts as the previous one.
-        let selected = if has_run(container_status) { files.iter().rev().nth(1) } else { files.last() };
+        let selected =
+            if has_run(container_status) { files.iter().rev().nth(1) } else { files.last() };
         return match selected {
             Some(attempt) => Ok(*attempt),
-            None => bad_request(format!("previous terminated container {container:?} in pod {name:?} not found")),
+            None => bad_request(format!(
+                "previous terminated container {container:?} in pod {name:?} not found"
+            )),
         };
     }
     if let Some(newest) = files.last() {
         return Ok(*newest);
     }
     let state = container_status.and_then(|status| status.state.as_ref());
-    if state.and_then(|state| state.terminated.as_ref()).is_some_and(|terminated| terminated.container_id.is_none()) {
+    if state
+        .and_then(|state| state.terminated.as_ref())
+        .is_some_and(|terminated| terminated.container_id.is_none())
+    {
         return bad_request(format!("container {container:?} in pod {name:?} is terminated"));
     }
     let reason = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
@@ -48,7 +61,12 @@ pub fn select_attempt(pod: &Pod, container: &str, previous: bool, files: &[u32])
         // The status is stale, or the log was lost with an old data directory or removed under disk
         // pressure.
         None if container_status.is_some_and(|status| status.container_id.is_some()) => {
-            return Err(NoLog { code: 404, message: format!("the log of container {container:?} in pod {name:?} is not on this node") });
+            return Err(NoLog {
+                code: 404,
+                message: format!(
+                    "the log of container {container:?} in pod {name:?} is not on this node"
+                ),
+            });
         }
         None => "ContainerCreating".to_owned(),
     };
@@ -57,7 +75,9 @@ pub fn select_attempt(pod: &Pod, container: &str, previous: bool, files: &[u32])
 
 /// Returns `true` if the container's state describes its latest attempt (running or terminated).
 fn has_run(status: Option<&ContainerStatus>) -> bool {
-    status.and_then(|status| status.state.as_ref()).is_some_and(|state| state.running.is_some() || state.terminated.is_some())
+    status
+        .and_then(|status| status.state.as_ref())
+        .is_some_and(|state| state.running.is_some() || state.terminated.is_some())
 }
 
 #[cfg(test)]
@@ -78,29 +98,70 @@ mod tests {
             (running.clone(), "a", false, &[0], Ok(0)),
             (running.clone(), "a", false, &[0, 1, 2], Ok(2)),
             (running.clone(), "a", true, &[0, 1, 2], Ok(1)),
-            (running.clone(), "a", true, &[0], Err("previous terminated container \"a\" in pod \"p\" not found")),
+            (
+                running.clone(),
+                "a",
+                true,
+                &[0],
+                Err("previous terminated container \"a\" in pod \"p\" not found"),
+            ),
             (waiting("CrashLoopBackOff"), "a", false, &[0, 1], Ok(1)),
             (waiting("CrashLoopBackOff"), "a", true, &[0, 1], Ok(1)),
-            (waiting("ContainerCreating"), "a", false, &[], Err("container \"a\" in pod \"p\" is waiting to start: ContainerCreating")),
-            (waiting("ErrImagePull"), "a", false, &[], Err("container \"a\" in pod \"p\" is waiting to start: image can't be pulled")),
+            (
+                waiting("ContainerCreating"),
+                "a",
+                false,
+                &[],
+                Err("container \"a\" in pod \"p\" is waiting to start: ContainerCreating"),
+            ),
+            (
+                waiting("ErrImagePull"),
+                "a",
+                false,
+                &[],
+                Err("container \"a\" in pod \"p\" is waiting to start: image can't be pulled"),
+            ),
             (
                 waiting("ImagePullBackOff"),
                 "a",
                 false,
                 &[],
-                Err("container \"a\" in pod \"p\" is waiting to start: trying and failing to pull image"),
+                Err(
+                    "container \"a\" in pod \"p\" is waiting to start: trying and failing to pull \
+                     image",
+                ),
             ),
-            (json!({"terminated": {"exitCode": 137}}), "a", false, &[], Err("container \"a\" in pod \"p\" is terminated")),
+            (
+                json!({"terminated": {"exitCode": 137}}),
+                "a",
+                false,
+                &[],
+                Err("container \"a\" in pod \"p\" is terminated"),
+            ),
             (running, "b", false, &[0], Err("container b is not valid for pod p")),
         ];
         for (state, container, previous, files, expected) in cases {
             let pod: Pod = piecework_codec::from_value(json!({
-                "metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}]},
-                "status": {"containerStatuses": [{"name": "a", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]}
+                "metadata": {"name": "p"},
+                "spec": {"containers": [{"name": "a"}]},
+                "status": {
+                    "containerStatuses": [{
+                        "name": "a",
+                        "image": "",
+                        "imageID": "",
+                        "ready": false,
+                        "restartCount": 0,
+                        "state": state,
+                    }],
+                },
             }))
             .unwrap();
             let actual = select_attempt(&pod, container, previous, files);
-            assert_eq!(actual.as_ref().map_err(|error| error.message.as_str()).copied(), expected, "{state} {container} {previous} {files:?}");
+            assert_eq!(
+                actual.as_ref().map_err(|error| error.message.as_str()).copied(),
+                expected,
+                "{state} {container} {previous} {files:?}"
+            );
         }
     }
 }

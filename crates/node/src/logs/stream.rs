@@ -3,24 +3,32 @@
 //! Chunks go through a bounded channel, which applies the client's backpressure. Following uses
 //! inotify and falls back to polling when no watch is available.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
-use std::io::SeekFrom;
-use std::path::Path;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::Future,
+    io::SeekFrom,
+    path::Path,
+};
 
 use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
 use piecework_runtime::linux::watch::DirectoryWatch;
-use tokio::io::{self, AsyncReadExt, AsyncSeekExt};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    io::{self, AsyncReadExt, AsyncSeekExt},
+    sync::mpsc,
+    time::{Instant, sleep_until},
+};
 
-use super::backlog::{Backlog, RetentionBudget};
-use super::cri::{self, Stream};
-use super::options::LogOptions;
-use super::segments::{self, Segment};
-use super::tail::tail_start;
-use crate::limits::{LOG_RETAIN_PERIOD, LOG_LINE_BYTES, LOG_POLL_PERIOD, LOG_READ_BYTES, LOG_STALL_TIMEOUT};
+use super::{
+    backlog::{Backlog, RetentionBudget},
+    cri::{self, Stream},
+    options::LogOptions,
+    segments::{self, Segment},
+    tail::tail_start,
+};
+use crate::limits::{
+    LOG_LINE_BYTES, LOG_POLL_PERIOD, LOG_READ_BYTES, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT,
+};
 
 /// Sends the log to `output`. When following, continues until `exited` resolves and everything has
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
@@ -40,7 +48,11 @@ pub async fn send_log(
     let directory = path.parent().unwrap_or(Path::new("."));
     // Wake up when the file grows or is replaced.
     let mask = libc::IN_MODIFY | libc::IN_CLOSE_WRITE | libc::IN_MOVED_TO;
-    let watch = if options.follow { none_if_exhausted(DirectoryWatch::new(directory, mask))? } else { None };
+    let watch = if options.follow {
+        none_if_exhausted(DirectoryWatch::new(directory, mask))?
+    } else {
+        None
+    };
     send_watched(path, options, budget, watch, exited, output).await
 }
 
@@ -64,8 +76,13 @@ pub(super) async fn send_watched(
 ) -> io::Result<()> {
     let (mut segment, following) = open_at_start(path, options.tail_lines, options.stream).await?;
     let budget = (options.whole && options.follow).then_some(budget);
-    let mut reader =
-        Reader { output, backlog: Backlog::new(path, &segment, following), budget, watch: watch.as_ref(), next_scan: Instant::now() };
+    let mut reader = Reader {
+        output,
+        backlog: Backlog::new(path, &segment, following),
+        budget,
+        watch: watch.as_ref(),
+        next_scan: Instant::now(),
+    };
     let mut decoder = LogDecoder::new(options);
     let mut buffer = vec![0; LOG_READ_BYTES];
     let mut has_exited = false;
@@ -73,7 +90,8 @@ pub(super) async fn send_watched(
     let mut last_number = if options.tail_lines.is_some() { segment.number } else { 0 };
     tokio::pin!(exited);
     loop {
-        let has_gap = segment.number.saturating_sub(std::mem::replace(&mut last_number, segment.number)) > 1;
+        let has_gap =
+            segment.number.saturating_sub(std::mem::replace(&mut last_number, segment.number)) > 1;
         if has_gap && options.whole && !reader.send(decoder.mark_gap()).await? {
             return Ok(());
         }
@@ -167,7 +185,11 @@ async fn wait_for_change(watch: Option<&DirectoryWatch>) -> io::Result<()> {
 }
 
 /// Returns the first segment to read, positioned at the start offset, and the segments after it.
-async fn open_at_start(path: &Path, lines: Option<u64>, stream: Option<Stream>) -> io::Result<(Segment, VecDeque<Segment>)> {
+async fn open_at_start(
+    path: &Path,
+    lines: Option<u64>,
+    stream: Option<Stream>,
+) -> io::Result<(Segment, VecDeque<Segment>)> {
     let mut segments = segments::open_all(path).await?;
     let (index, offset) = match lines {
         Some(lines) => tail_start(&mut segments, lines, stream).await?,
@@ -226,7 +248,12 @@ pub struct LogDecoder {
 
 impl LogDecoder {
     pub fn new(options: &LogOptions) -> Self {
-        LogDecoder { options: options.clone(), remaining: options.limit_bytes, partial_record: Vec::new(), partial_lines: BTreeMap::new() }
+        LogDecoder {
+            options: options.clone(),
+            remaining: options.limit_bytes,
+            partial_record: Vec::new(),
+            partial_lines: BTreeMap::new(),
+        }
     }
 
     /// Returns `true` once `limitBytes` is reached.
@@ -272,10 +299,20 @@ impl LogDecoder {
         if self.options.stream.is_some_and(|stream| stream != parsed.stream) {
             return;
         }
-        if self.options.since.is_some_and(|since| parsed.timestamp().is_some_and(|time| time < since)) {
+        if self
+            .options
+            .since
+            .is_some_and(|since| parsed.timestamp().is_some_and(|time| time < since))
+        {
             return;
         }
-        let timestamp = || if self.options.timestamps { [parsed.time.as_bytes(), b" "].concat() } else { Vec::new() };
+        let timestamp = || {
+            if self.options.timestamps {
+                [parsed.time.as_bytes(), b" "].concat()
+            } else {
+                Vec::new()
+            }
+        };
         let mut piece = self.partial_lines.remove(&parsed.stream).unwrap_or_else(timestamp);
         if !parsed.partial {
             for slice in [piece.as_slice(), parsed.content, b"\n"] {

@@ -3,11 +3,15 @@
 
 use std::io::SeekFrom;
 
-use tokio::fs::File;
-use tokio::io::{self, AsyncReadExt, AsyncSeekExt};
+use tokio::{
+    fs::File,
+    io::{self, AsyncReadExt, AsyncSeekExt},
+};
 
-use super::cri::{self, Stream};
-use super::segments::Segment;
+use super::{
+    cri::{self, Stream},
+    segments::Segment,
+};
 use crate::limits::LOG_READ_BYTES;
 
 /// Returns the segment index and offset at which the last `lines` lines begin, optionally counting
@@ -19,7 +23,11 @@ use crate::limits::LOG_READ_BYTES;
 /// # Errors
 ///
 /// Fails if a segment cannot be read.
-pub async fn tail_start(segments: &mut [Segment], lines: u64, stream: Option<Stream>) -> io::Result<(usize, u64)> {
+pub async fn tail_start(
+    segments: &mut [Segment],
+    lines: u64,
+    stream: Option<Stream>,
+) -> io::Result<(usize, u64)> {
     let newest = segments.len().saturating_sub(1);
     let end = match segments.last_mut() {
         Some(segment) => segment.file.seek(SeekFrom::End(0)).await?,
@@ -29,7 +37,8 @@ pub async fn tail_start(segments: &mut [Segment], lines: u64, stream: Option<Str
     if lines == 0 {
         return Ok(start);
     }
-    let mut counter = LineCounter { target: lines, stream, found: 0, current_stream: None, offset: None };
+    let mut counter =
+        LineCounter { target: lines, stream, found: 0, current_stream: None, offset: None };
     for (index, segment) in segments.iter_mut().enumerate().rev() {
         let enough = scan_backwards(&mut segment.file, &mut counter).await?;
         if let Some(offset) = counter.offset.take() {

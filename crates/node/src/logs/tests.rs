@@ -1,21 +1,21 @@
 //! Tests for reading, tailing and following log files.
 #![allow(clippy::unwrap_used)]
 
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::path::Path;
+use std::{fs::OpenOptions, io::Write, path::Path};
 
 use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
 use tokio::sync::{mpsc, oneshot};
 
-use super::backlog::{Backlog, RetentionBudget};
-use super::cri::Stream;
-use super::last_bytes;
-use super::options::LogOptions;
-use super::segments;
-use super::stream::{none_if_exhausted, send_log, send_watched};
-use super::tail::tail_start;
+use super::{
+    backlog::{Backlog, RetentionBudget},
+    cri::Stream,
+    last_bytes,
+    options::LogOptions,
+    segments,
+    stream::{none_if_exhausted, send_log, send_watched},
+    tail::tail_start,
+};
 
 pub(super) const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
     2024-01-01T00:00:02Z stderr F two\n\
@@ -25,7 +25,13 @@ pub(super) const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
     2024-01-01T00:00:04Z stdout F four\n";
 
 pub(super) fn write(path: &Path, text: &str) {
-    OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(path)
+        .unwrap()
+        .write_all(text.as_bytes())
+        .unwrap();
 }
 
 async fn read(path: &Path, options: &LogOptions) -> String {
@@ -62,10 +68,19 @@ async fn applies_log_options() {
         (tail(99), "one\ntwo\nthree\nfour\n"),
         (LogOptions { stream: Some(Stream::Stderr), ..tail(1) }, "two\n"),
         (LogOptions { stream: Some(Stream::Stdout), ..tail(3) }, "one\nthree\nfour\n"),
-        (LogOptions { since: Some("2024-01-01T00:00:03Z".parse().unwrap()), ..LogOptions::default() }, "three\nfour\n"),
+        (
+            LogOptions {
+                since: Some("2024-01-01T00:00:03Z".parse().unwrap()),
+                ..LogOptions::default()
+            },
+            "three\nfour\n",
+        ),
         (LogOptions { since: Some("2024-01-01T00:00:04Z".parse().unwrap()), ..tail(3) }, "four\n"),
         (LogOptions { limit_bytes: Some(6), ..LogOptions::default() }, "one\ntw"),
-        (LogOptions { timestamps: true, ..tail(2) }, "2024-01-01T00:00:03Z three\n2024-01-01T00:00:04Z four\n"),
+        (
+            LogOptions { timestamps: true, ..tail(2) },
+            "2024-01-01T00:00:03Z three\n2024-01-01T00:00:04Z four\n",
+        ),
     ];
     for (options, expected) in cases {
         assert_eq!(read(&path, &options).await, expected, "{options:?}");
@@ -74,8 +89,13 @@ async fn applies_log_options() {
 
 #[test]
 fn split_line_has_one_timestamp() {
-    let mut text = super::stream::LogDecoder::new(&LogOptions { timestamps: true, ..LogOptions::default() });
-    let pieces = [text.decode(b"T1 stdout P a\n"), text.flush(), text.decode(b"T2 stdout F b\nT3 stdout F c\n")];
+    let mut text =
+        super::stream::LogDecoder::new(&LogOptions { timestamps: true, ..LogOptions::default() });
+    let pieces = [
+        text.decode(b"T1 stdout P a\n"),
+        text.flush(),
+        text.decode(b"T2 stdout F b\nT3 stdout F c\n"),
+    ];
     assert_eq!(pieces.concat(), b"T1 ab\nT3 c\n");
 }
 
@@ -83,16 +103,25 @@ fn split_line_has_one_timestamp() {
 async fn flushes_unfinished_last_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
-    write(&path, "2024-01-01T00:00:01Z stdout F one\n2024-01-01T00:00:01Z stdout P tw\n2024-01-01T00:00:01Z std");
+    write(
+        &path,
+        "2024-01-01T00:00:01Z stdout F one\n2024-01-01T00:00:01Z stdout P tw\n\
+         2024-01-01T00:00:01Z std",
+    );
     assert_eq!(read(&path, &LogOptions::default()).await, "one\ntw");
-    assert_eq!(read(&path, &LogOptions { tail_lines: Some(1), ..LogOptions::default() }).await, "tw");
+    assert_eq!(
+        read(&path, &LogOptions { tail_lines: Some(1), ..LogOptions::default() }).await,
+        "tw"
+    );
 }
 
 #[tokio::test]
 async fn tail_spans_multiple_buffers() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
-    let line = |number: usize| format!("2024-01-01T00:00:01Z stdout F {number} {}\n", "x".repeat(number % 977));
+    let line = |number: usize| {
+        format!("2024-01-01T00:00:01Z stdout F {number} {}\n", "x".repeat(number % 977))
+    };
     let lines: Vec<String> = (0..2000).map(line).collect();
     write(&path, &lines.concat());
     let mut pieces = segments::open_all(&path).await.unwrap();
@@ -123,7 +152,10 @@ async fn rotated_files_are_read_as_one() {
     std::fs::hard_link(&path, directory.path().join("0.log.11")).unwrap();
     std::fs::write(directory.path().join("1.log"), "another run").unwrap();
     let tail = |lines| LogOptions { tail_lines: Some(lines), ..LogOptions::default() };
-    let since = LogOptions { since: Some("2024-01-01T00:00:02Z".parse().unwrap()), ..LogOptions::default() };
+    let since = LogOptions {
+        since: Some("2024-01-01T00:00:02Z".parse().unwrap()),
+        ..LogOptions::default()
+    };
     let cases = [
         (LogOptions::default(), "one\ntwo\nthree\n"),
         (tail(1), "three\n"),
@@ -140,7 +172,8 @@ async fn rotated_files_are_read_as_one() {
 
 #[tokio::test(start_paused = true)]
 async fn follow_polls_without_inotify() {
-    for (code, is_tolerated) in [(libc::EMFILE, true), (libc::ENOSPC, true), (libc::ENOENT, false)] {
+    for (code, is_tolerated) in [(libc::EMFILE, true), (libc::ENOSPC, true), (libc::ENOENT, false)]
+    {
         let failure: std::io::Result<()> = Err(std::io::Error::from_raw_os_error(code));
         assert_eq!(none_if_exhausted(failure).is_ok(), is_tolerated, "{code}");
     }
@@ -151,7 +184,15 @@ async fn follow_polls_without_inotify() {
     let followed = path.clone();
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_watched(&followed, &options, &RetentionBudget::new(0), None, std::future::pending(), &sender).await
+        send_watched(
+            &followed,
+            &options,
+            &RetentionBudget::new(0),
+            None,
+            std::future::pending(),
+            &sender,
+        )
+        .await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "one\n");
     write(&path, "2024-01-01T00:00:02Z stdout F two\n");
@@ -289,7 +330,10 @@ async fn retains_deleted_segments_within_budget() {
         while backlog.refill().await.unwrap() {
             read.extend(backlog.next());
         }
-        assert_eq!((read[1..].iter().map(|segment| segment.number).collect(), budget.available()), (expected, files));
+        assert_eq!(
+            (read[1..].iter().map(|segment| segment.number).collect(), budget.available()),
+            (expected, files)
+        );
     }
 }
 

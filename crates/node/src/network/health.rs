@@ -3,30 +3,38 @@
 //! The response is 200 if the Service has a ready endpoint on this node and 503 otherwise.
 //! Connections are limited in number and duration.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
-use std::convert::Infallible;
-use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
+    convert::Infallible,
+    io,
+    net::{Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
+use hyper::{
+    Request, Response, StatusCode,
+    body::Incoming,
+    header::{CONTENT_TYPE, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
 use hyper_util::rt::TokioIo;
 use piecework_client::error_log::RecentErrors;
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+    time::timeout,
+};
 
 use super::services::Services;
-use crate::accept;
-use crate::limits::{FORWARDING_RETRY_CAP, MAX_HEALTH_CONNECTIONS, HEALTH_CHECK_TIMEOUT};
+use crate::{
+    accept,
+    limits::{FORWARDING_RETRY_CAP, HEALTH_CHECK_TIMEOUT, MAX_HEALTH_CONNECTIONS},
+};
 
 /// Keeps one listener per health check port. Dropping the future closes them.
 pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
@@ -34,7 +42,11 @@ pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
     let mut listeners: BTreeMap<u16, AbortHandle> = BTreeMap::new();
     let error_log = RecentErrors::default();
     loop {
-        let desired: BTreeSet<u16> = services.borrow_and_update().values().filter_map(|service| service.health_port).collect();
+        let desired: BTreeSet<u16> = services
+            .borrow_and_update()
+            .values()
+            .filter_map(|service| service.health_port)
+            .collect();
         listeners.retain(|port, server| {
             let keep = desired.contains(port);
             if !keep {
@@ -46,9 +58,12 @@ pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
         for port in &desired {
             if let Entry::Vacant(vacant) = listeners.entry(*port) {
                 match listen(*port).await {
-                    Ok(listener) => drop(vacant.insert(servers.spawn(serve(listener, *port, services.clone())))),
+                    Ok(listener) => {
+                        drop(vacant.insert(servers.spawn(serve(listener, *port, services.clone()))))
+                    }
                     Err(error) => {
-                        let message = format!("failed to listen on health check node port {port}: {error}");
+                        let message =
+                            format!("failed to listen on health check node port {port}: {error}");
                         if error_log.insert(&message) {
                             tracing::warn!("{message}");
                         }
@@ -75,7 +90,9 @@ pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
 /// Binds a dual-stack socket, falling back to IPv4 on hosts without IPv6.
 async fn listen(port: u16) -> io::Result<TcpListener> {
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
-        Err(error) if error.kind() != io::ErrorKind::AddrInUse => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await,
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await
+        }
         bound => bound,
     }
 }
@@ -102,7 +119,11 @@ async fn serve(listener: TcpListener, port: u16, services: watch::Receiver<Arc<S
 }
 
 /// Serves one request, regardless of its path.
-async fn serve_connection(stream: TcpStream, port: u16, services: watch::Receiver<Arc<Services>>) -> hyper::Result<()> {
+async fn serve_connection(
+    stream: TcpStream,
+    port: u16,
+    services: watch::Receiver<Arc<Services>>,
+) -> hyper::Result<()> {
     let handler = service_fn(move |_: Request<Incoming>| {
         let (status, body) = build_response(&services.borrow(), port);
         let mut response = Response::new(Full::<Bytes>::from(body.to_string()));
@@ -115,26 +136,46 @@ async fn serve_connection(stream: TcpStream, port: u16, services: watch::Receive
 
 /// Builds the response. The body matches upstream's, since load balancers may parse it.
 fn build_response(services: &Services, port: u16) -> (StatusCode, Value) {
-    let Some(((namespace, name), service)) = services.iter().find(|(_, service)| service.health_port == Some(port)) else {
+    let Some(((namespace, name), service)) =
+        services.iter().find(|(_, service)| service.health_port == Some(port))
+    else {
         // The Service was just deleted.
-        return (StatusCode::SERVICE_UNAVAILABLE, json!({"localEndpoints": 0, "serviceProxyHealthy": true}));
+        return (
+            StatusCode::SERVICE_UNAVAILABLE,
+            json!({"localEndpoints": 0, "serviceProxyHealthy": true}),
+        );
     };
-    let local: BTreeSet<Ipv4Addr> = service.serving().filter(|endpoint| endpoint.is_local).map(|endpoint| endpoint.address).collect();
+    let local: BTreeSet<Ipv4Addr> = service
+        .serving()
+        .filter(|endpoint| endpoint.is_local)
+        .map(|endpoint| endpoint.address)
+        .collect();
     let status = if local.is_empty() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    (status, json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": local.len(), "serviceProxyHealthy": true}))
+    (
+        status,
+        json!({
+            "service": {"namespace": namespace, "name": name},
+            "localEndpoints": local.len(),
+            "serviceProxyHealthy": true,
+        }),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::io::{Read, Write};
-    use std::net::{SocketAddr, TcpStream as BlockingStream};
-    use std::time::Duration;
+    use std::{
+        io::{Read, Write},
+        net::{SocketAddr, TcpStream as BlockingStream},
+        time::Duration,
+    };
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    use super::super::services::tests::{NODE, from_json, service, slice};
-    use super::*;
+    use super::{
+        super::services::tests::{NODE, from_json, service, slice},
+        *,
+    };
 
     const REQUEST: &[u8] = b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n";
 
@@ -142,7 +183,9 @@ mod tests {
         // The listener starts shortly after the Service is published.
         let mut stream = loop {
             match TcpStream::connect(address).await {
-                Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => tokio::task::yield_now().await,
+                Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
+                    tokio::task::yield_now().await
+                }
                 connected => break connected.unwrap(),
             }
         };
@@ -158,24 +201,57 @@ mod tests {
         let (changed, services) = watch::channel(Arc::default());
         let server = tokio::spawn(run(services));
         let rows = [
-            (json!([{"addresses": ["10.4.0.2"], "nodeName": NODE}, {"addresses": ["10.4.4.2"], "nodeName": "other"}]), "200 OK", 1),
-            (json!([{"addresses": ["10.4.0.2"], "nodeName": NODE, "conditions": {"ready": false}}]), "503 Service Unavailable", 0),
-            (json!([{"addresses": ["10.4.4.2"], "nodeName": "other"}]), "503 Service Unavailable", 0),
+            (
+                json!([
+                    {"addresses": ["10.4.0.2"], "nodeName": NODE},
+                    {"addresses": ["10.4.4.2"], "nodeName": "other"}
+                ]),
+                "200 OK",
+                1,
+            ),
+            (
+                json!([{
+                    "addresses": ["10.4.0.2"],
+                    "nodeName": NODE,
+                    "conditions": {"ready": false},
+                }]),
+                "503 Service Unavailable",
+                0,
+            ),
+            (
+                json!([{"addresses": ["10.4.4.2"], "nodeName": "other"}]),
+                "503 Service Unavailable",
+                0,
+            ),
         ];
         for (endpoints, status, count) in rows {
-            let spec = json!({"type": "LoadBalancer", "clusterIP": "10.96.0.9", "externalTrafficPolicy": "Local", "healthCheckNodePort": address.port()});
-            let all = from_json(&[service("web", spec)], &[slice("web", json!([{"port": 8080}]), endpoints.clone())]);
+            let spec = json!({
+                "type": "LoadBalancer",
+                "clusterIP": "10.96.0.9",
+                "externalTrafficPolicy": "Local",
+                "healthCheckNodePort": address.port(),
+            });
+            let all = from_json(
+                &[service("web", spec)],
+                &[slice("web", json!([{"port": 8080}]), endpoints.clone())],
+            );
             changed.send_replace(Arc::new(all));
             let response = send_request(address).await;
             // The host may lack IPv6.
             if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {
                 let other = send_request((Ipv6Addr::LOCALHOST, address.port()).into()).await;
-                assert!(other.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{endpoints}: {other}");
+                assert!(
+                    other.starts_with(&format!("HTTP/1.1 {status}\r\n")),
+                    "{endpoints}: {other}"
+                );
             }
             let (head, body) = response.split_once("\r\n\r\n").unwrap();
             assert!(head.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{endpoints}: {response}");
-            let expected =
-                json!({"service": {"namespace": "default", "name": "web"}, "localEndpoints": count, "serviceProxyHealthy": true});
+            let expected = json!({
+                "service": {"namespace": "default", "name": "web"},
+                "localEndpoints": count,
+                "serviceProxyHealthy": true,
+            });
             assert_eq!(serde_json::from_str::<Value>(body).unwrap(), expected, "{endpoints}");
         }
         // Deleting the Service releases the port.
@@ -191,11 +267,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_connections_do_not_block_checks() {
         let listener = listen(0).await.unwrap();
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port()));
+        let address =
+            SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port()));
         let (_changed, services) = watch::channel(Arc::default());
         let server = tokio::spawn(serve(listener, address.port(), services));
         let client = tokio::task::spawn_blocking(move || {
-            let idle: Vec<BlockingStream> = (0..MAX_HEALTH_CONNECTIONS).map(|_| BlockingStream::connect(address).unwrap()).collect();
+            let idle: Vec<BlockingStream> = (0..MAX_HEALTH_CONNECTIONS)
+                .map(|_| BlockingStream::connect(address).unwrap())
+                .collect();
             let mut stream = BlockingStream::connect(address).unwrap();
             stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
             stream.write_all(REQUEST).unwrap();

@@ -4,12 +4,18 @@
 //! The API rejects loopback addresses in EndpointSlices, so the agent derives these endpoints from
 //! its own Pods and gives them the bridge's address, which both Pods and the host reach.
 
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec, Service, ServicePort};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use k8s_openapi::{
+    api::{
+        core::v1::{Pod, PodSpec, Service, ServicePort},
+        discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
+    },
+    apimachinery::pkg::util::intstr::IntOrString,
+};
 use kube::ResourceExt;
 use piecework_api::pod::{condition, has_terminated, ports};
 
@@ -21,16 +27,30 @@ pub fn uses_host_network(pod: &Pod) -> bool {
 }
 
 /// Builds one slice for each Service and each Pod with a loopback address that it selects.
-pub fn build_slices(services: &[Arc<Service>], pods: &[Arc<Pod>], bridge: Ipv4Addr) -> Vec<Arc<EndpointSlice>> {
+pub fn build_slices(
+    services: &[Arc<Service>],
+    pods: &[Arc<Pod>],
+    bridge: Ipv4Addr,
+) -> Vec<Arc<EndpointSlice>> {
     let address = |pod: &Pod| pod.status.as_ref()?.pod_ip.as_deref()?.parse::<IpAddr>().ok();
-    let pods = pods.iter().filter(|pod| uses_host_network(pod) && !has_terminated(pod) && address(pod).is_some_and(|ip| ip.is_loopback()));
-    pods.flat_map(|pod| services.iter().filter_map(move |service| build_slice(service, pod, bridge))).map(Arc::new).collect()
+    let pods = pods.iter().filter(|pod| {
+        uses_host_network(pod)
+            && !has_terminated(pod)
+            && address(pod).is_some_and(|ip| ip.is_loopback())
+    });
+    pods.flat_map(|pod| {
+        services.iter().filter_map(move |service| build_slice(service, pod, bridge))
+    })
+    .map(Arc::new)
+    .collect()
 }
 
 fn build_slice(service: &Service, pod: &Pod, bridge: Ipv4Addr) -> Option<EndpointSlice> {
     let (spec, pod_spec) = (service.spec.as_ref()?, pod.spec.as_ref()?);
     let selector = spec.selector.as_ref().filter(|selector| !selector.is_empty())?;
-    if service.metadata.namespace != pod.metadata.namespace || selector.iter().any(|(key, value)| pod.labels().get(key) != Some(value)) {
+    if service.metadata.namespace != pod.metadata.namespace
+        || selector.iter().any(|(key, value)| pod.labels().get(key) != Some(value))
+    {
         return None;
     }
     let serving = condition(pod, "Ready").is_some_and(|ready| ready.status == "True");
@@ -49,7 +69,9 @@ fn build_slice(service: &Service, pod: &Pod, bridge: Ipv4Addr) -> Option<Endpoin
     let mut slice = EndpointSlice {
         address_type: "IPv4".into(),
         endpoints: Some(vec![endpoint]),
-        ports: Some(spec.ports.iter().flatten().filter_map(|port| resolve_port(port, pod_spec)).collect()),
+        ports: Some(
+            spec.ports.iter().flatten().filter_map(|port| resolve_port(port, pod_spec)).collect(),
+        ),
         ..EndpointSlice::default()
     };
     slice.metadata.namespace = service.namespace();
@@ -60,10 +82,17 @@ fn build_slice(service: &Service, pod: &Pod, bridge: Ipv4Addr) -> Option<Endpoin
 fn resolve_port(port: &ServicePort, pod: &PodSpec) -> Option<EndpointPort> {
     let number = match &port.target_port {
         Some(IntOrString::String(name)) => {
-            ports(pod).find(|own| own.name.as_ref() == Some(name) && own.protocol == port.protocol)?.container_port
+            ports(pod)
+                .find(|own| own.name.as_ref() == Some(name) && own.protocol == port.protocol)?
+                .container_port
         }
         Some(IntOrString::Int(number)) => *number,
         None => port.port,
     };
-    Some(EndpointPort { name: port.name.clone(), port: Some(number), protocol: port.protocol.clone(), ..EndpointPort::default() })
+    Some(EndpointPort {
+        name: port.name.clone(),
+        port: Some(number),
+        protocol: port.protocol.clone(),
+        ..EndpointPort::default()
+    })
 }

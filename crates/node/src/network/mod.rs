@@ -85,15 +85,27 @@ mod tests {
             ("192.0.2.7:443", "10.43.0.9/32", "10.43.0.9", "192.0.2.7:443"),
         ];
         for (api, range, service, on_host) in rows {
-            let network = ClusterNetwork { api: api.parse().unwrap(), service_range: range.parse().unwrap() };
-            assert_eq!((network.api_service().to_string().as_str(), network.api_on_host().to_string().as_str()), (service, on_host));
+            let network =
+                ClusterNetwork { api: api.parse().unwrap(), service_range: range.parse().unwrap() };
+            assert_eq!(
+                (
+                    network.api_service().to_string().as_str(),
+                    network.api_on_host().to_string().as_str()
+                ),
+                (service, on_host)
+            );
         }
     }
 
     #[test]
     fn only_local_pods_and_host_are_local() {
         let pods = "10.4.8.0/22".parse().unwrap();
-        for (peer, local) in [("10.4.9.7", true), ("127.0.0.1", true), ("10.4.12.1", false), ("198.51.100.77", false)] {
+        for (peer, local) in [
+            ("10.4.9.7", true),
+            ("127.0.0.1", true),
+            ("10.4.12.1", false),
+            ("198.51.100.77", false),
+        ] {
             assert_eq!(is_local(peer.parse().unwrap(), pods), local, "{peer}");
         }
     }

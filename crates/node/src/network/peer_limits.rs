@@ -1,8 +1,6 @@
 //! A non-blocking concurrency limiter with a per-Pod cap, so that one Pod cannot starve the others.
 
-use std::collections::HashMap;
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use piecework_runtime::forwarding::AddressRange;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -34,7 +32,8 @@ impl PeerLimiter {
         self.pods.retain(|_, semaphore| semaphore.available_permits() < self.per_pod);
         let pod_permit = match peer {
             IpAddr::V4(address) if self.range.contains(address) => {
-                let semaphore = self.pods.entry(peer).or_insert_with(|| Arc::new(Semaphore::new(self.per_pod)));
+                let semaphore =
+                    self.pods.entry(peer).or_insert_with(|| Arc::new(Semaphore::new(self.per_pod)));
                 Some(Arc::clone(semaphore).try_acquire_owned().ok()?)
             }
             _ => None,
@@ -50,7 +49,8 @@ mod tests {
 
     #[test]
     fn one_pod_cannot_take_all_permits() {
-        let [one, other, host]: [IpAddr; 3] = ["10.4.8.2", "10.4.8.3", "127.0.0.1"].map(|text| text.parse().unwrap());
+        let [one, other, host]: [IpAddr; 3] =
+            ["10.4.8.2", "10.4.8.3", "127.0.0.1"].map(|text| text.parse().unwrap());
         let mut limiter = PeerLimiter::new(8, 3, "10.4.8.0/22".parse().unwrap());
         let held: Vec<Permit> = std::iter::from_fn(|| limiter.try_acquire(one)).collect();
         assert_eq!(held.len(), 3);

@@ -1,21 +1,28 @@
 //! Computes the node's `Forwarding` rules from Services and Pods. The result is independent of
 //! input order.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
-use std::sync::Arc;
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_api::pod::has_terminated;
-use piecework_runtime::forwarding::{ServiceBackends, Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress};
+use piecework_runtime::forwarding::{
+    Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress, ServiceBackends,
+};
 
-use super::services::{Endpoint, Port, ServiceKind, Service, Services, parse_protocol};
+use super::services::{Endpoint, Port, Service, ServiceKind, Services, parse_protocol};
 
 /// Adds rules for all Services that have a cluster IP.
 pub fn add_services(services: &Services, forwarding: &mut Forwarding) {
     for service in services.values() {
         let ServiceKind::ClusterIp(address) = service.kind else { continue };
         for port in &service.ports {
-            let delivery = ServiceBackends { endpoints: select_endpoints(service, port, false), affinity_seconds: service.sticky_seconds };
+            let delivery = ServiceBackends {
+                endpoints: select_endpoints(service, port, false),
+                affinity_seconds: service.sticky_seconds,
+            };
             let frontend = ServiceAddress { address, protocol: port.protocol, port: port.port };
             if let Some(number) = port.node_port.filter(|_| !delivery.endpoints.is_empty()) {
                 forwarding.node_ports.insert((port.protocol, number), frontend);
@@ -31,20 +38,34 @@ pub fn add_services(services: &Services, forwarding: &mut Forwarding) {
 /// Returns the node-local endpoints if either traffic policy is `Local`.
 fn local_policy(service: &Service, port: &Port) -> Option<LocalTraffic> {
     let (from_pods, from_outside) = (service.internal_local, service.external_local);
-    (from_pods || from_outside).then(|| LocalTraffic { endpoints: select_endpoints(service, port, true), from_pods, from_outside })
+    (from_pods || from_outside).then(|| LocalTraffic {
+        endpoints: select_endpoints(service, port, true),
+        from_pods,
+        from_outside,
+    })
 }
 
 /// Returns the ready endpoints or, without any, the terminating ones that still serve (KEP-1669).
 fn select_endpoints(service: &Service, port: &Port, local_only: bool) -> Vec<SocketAddrV4> {
     let in_scope = |endpoint: &&Endpoint| endpoint.is_local || !local_only;
     let ready = endpoints(service.serving().filter(in_scope), port);
-    if ready.is_empty() { endpoints(service.endpoints.iter().filter(in_scope).filter(|endpoint| endpoint.draining), port) } else { ready }
+    if ready.is_empty() {
+        endpoints(
+            service.endpoints.iter().filter(in_scope).filter(|endpoint| endpoint.draining),
+            port,
+        )
+    } else {
+        ready
+    }
 }
 
 fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Vec<SocketAddrV4> {
     let mut all: Vec<SocketAddrV4> = serving
         .flat_map(|endpoint| {
-            let ports = endpoint.ports.iter().filter(|target| target.name == port.name && target.protocol == port.protocol);
+            let ports = endpoint
+                .ports
+                .iter()
+                .filter(|target| target.name == port.name && target.protocol == port.protocol);
             ports.map(|target| SocketAddrV4::new(endpoint.address, target.port))
         })
         .collect();
@@ -58,9 +79,14 @@ fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Ve
 pub type LoopbackPort = (SocketAddrV4, SocketAddrV4);
 
 /// Maps each TCP node port on loopback to the same port on `host`, another local address.
-pub fn node_ports_on_loopback(forwarding: &Forwarding, host: Ipv4Addr) -> impl Iterator<Item = LoopbackPort> {
+pub fn node_ports_on_loopback(
+    forwarding: &Forwarding,
+    host: Ipv4Addr,
+) -> impl Iterator<Item = LoopbackPort> {
     let tcp = forwarding.node_ports.keys().filter(|(protocol, _)| *protocol == Protocol::Tcp);
-    tcp.map(move |(_, port)| (SocketAddrV4::new(Ipv4Addr::LOCALHOST, *port), SocketAddrV4::new(host, *port)))
+    tcp.map(move |(_, port)| {
+        (SocketAddrV4::new(Ipv4Addr::LOCALHOST, *port), SocketAddrV4::new(host, *port))
+    })
 }
 
 /// Adds rules for the Pods' host ports and returns those that need a loopback relay.
@@ -68,14 +94,24 @@ pub fn add_host_ports(pods: &[Arc<Pod>], forwarding: &mut Forwarding) -> Vec<Loo
     let mut loopback = Vec::new();
     // Sort by age, so that the older Pod wins a port conflict.
     let mut pods: Vec<&Arc<Pod>> = pods.iter().collect();
-    pods.sort_by_key(|pod| (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.metadata.uid.clone()));
+    pods.sort_by_key(|pod| {
+        (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.metadata.uid.clone())
+    });
     for pod in pods {
         let Some(spec) = &pod.spec else { continue };
         let Some(address) = pod_ip(pod, spec) else { continue };
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         for port in containers.flat_map(|container| container.ports.iter().flatten()) {
-            let (Some(protocol), Ok(container_port)) = (parse_protocol(port.protocol.as_deref()), u16::try_from(port.container_port)) else { continue };
-            let Some(host_port) = port.host_port.and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0) else {
+            let (Some(protocol), Ok(container_port)) =
+                (parse_protocol(port.protocol.as_deref()), u16::try_from(port.container_port))
+            else {
+                continue;
+            };
+            let Some(host_port) = port
+                .host_port
+                .and_then(|number| u16::try_from(number).ok())
+                .filter(|number| *number != 0)
+            else {
                 continue;
             };
             let Some(host) = parse_host_ip(port.host_ip.as_deref()) else { continue };
@@ -87,7 +123,10 @@ pub fn add_host_ports(pods: &[Arc<Pod>], forwarding: &mut Forwarding) -> Vec<Loo
                 }
             }
             if !host.is_some_and(|host| host.is_loopback()) {
-                forwarding.host_ports.entry(HostPort { address: host, protocol, port: host_port }).or_insert(target);
+                forwarding
+                    .host_ports
+                    .entry(HostPort { address: host, protocol, port: host_port })
+                    .or_insert(target);
             }
         }
     }
@@ -96,7 +135,11 @@ pub fn add_host_ports(pods: &[Arc<Pod>], forwarding: &mut Forwarding) -> Vec<Loo
 
 /// Returns the IP of an unfinished Pod that has its own network namespace.
 fn pod_ip(pod: &Pod, spec: &PodSpec) -> Option<Ipv4Addr> {
-    if has_terminated(pod) || spec.host_network == Some(true) { None } else { pod.status.as_ref()?.pod_ip.as_deref()?.parse().ok() }
+    if has_terminated(pod) || spec.host_network == Some(true) {
+        None
+    } else {
+        pod.status.as_ref()?.pod_ip.as_deref()?.parse().ok()
+    }
 }
 
 /// Parses a `hostIP`. Returns `Some(None)` for all addresses and `None` for an unsupported (IPv6)
@@ -116,22 +159,37 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use serde_json::{Value, json};
 
-    use super::super::services::tests::{NODE, from_json, service, slice};
-    use super::*;
+    use super::{
+        super::services::tests::{NODE, from_json, service, slice},
+        *,
+    };
 
     #[test]
     fn services_forward_to_ready_endpoints() {
         let http = json!([{"name": "http", "port": 8080}]);
-        let two = json!([{"addresses": ["10.4.0.3"]}, {"addresses": ["10.4.0.2"], "conditions": {"ready": false}}]);
+        let two = json!([
+            {"addresses": ["10.4.0.3"]},
+            {"addresses": ["10.4.0.2"], "conditions": {"ready": false}}
+        ]);
         let ports = json!([{"port": 80, "name": "http"}]);
-        let dns = json!([{"port": 53, "name": "dns", "protocol": "UDP"}, {"port": 53, "name": "dns-tcp"}]);
-        let both = json!([{"port": 5353, "name": "dns", "protocol": "UDP"}, {"port": 5353, "name": "dns-tcp"}]);
+        let dns = json!([
+            {"port": 53, "name": "dns", "protocol": "UDP"},
+            {"port": 53, "name": "dns-tcp"}
+        ]);
+        let both = json!([
+            {"port": 5353, "name": "dns", "protocol": "UDP"},
+            {"port": 5353, "name": "dns-tcp"}
+        ]);
         let outside = json!([{"port": 80, "name": "http", "nodePort": 30_080}]);
         let rows: [(Value, Vec<Value>, &[&str]); 7] = [
             (
                 json!({"clusterIP": "10.96.0.9", "ports": outside}),
                 vec![slice("s", http.clone(), two.clone())],
-                &["tcp 10.96.0.9:80 -> 10.4.0.3:8080", "tcp 30080 -> 10.96.0.9:80", "127.0.0.1:30080 -> 10.4.0.1:30080"],
+                &[
+                    "tcp 10.96.0.9:80 -> 10.4.0.3:8080",
+                    "tcp 30080 -> 10.96.0.9:80",
+                    "127.0.0.1:30080 -> 10.4.0.1:30080",
+                ],
             ),
             (json!({"clusterIP": "10.96.0.9", "ports": outside}), vec![], &["tcp 10.96.0.9:80 ->"]),
             (
@@ -140,7 +198,12 @@ mod tests {
                 &["tcp 10.96.0.9:80 -> 10.4.0.3:8080"],
             ),
             (
-                json!({"clusterIP": "10.96.0.9", "ports": ports, "publishNotReadyAddresses": true, "sessionAffinity": "ClientIP"}),
+                json!({
+                    "clusterIP": "10.96.0.9",
+                    "ports": ports,
+                    "publishNotReadyAddresses": true,
+                    "sessionAffinity": "ClientIP",
+                }),
                 vec![slice("s", http.clone(), two.clone())],
                 &["tcp 10.96.0.9:80 -> 10.4.0.2:8080 10.4.0.3:8080 sticky"],
             ),
@@ -159,22 +222,37 @@ mod tests {
                 .services
                 .iter()
                 .map(|(frontend, delivery)| {
-                    let endpoints: String = delivery.endpoints.iter().map(|endpoint| format!(" {endpoint}")).collect();
+                    let endpoints: String =
+                        delivery.endpoints.iter().map(|endpoint| format!(" {endpoint}")).collect();
                     let sticky = if delivery.affinity_seconds.is_some() { " sticky" } else { "" };
-                    format!("{} {}:{} ->{endpoints}{sticky}", frontend.protocol.name(), frontend.address, frontend.port)
+                    format!(
+                        "{} {}:{} ->{endpoints}{sticky}",
+                        frontend.protocol.name(),
+                        frontend.address,
+                        frontend.port
+                    )
                 })
                 .collect();
             let node_ports = forwarding.node_ports.iter();
-            actual.extend(node_ports.map(|((protocol, port), to)| format!("{} {port} -> {}:{}", protocol.name(), to.address, to.port)));
-            actual.extend(node_ports_on_loopback(&forwarding, Ipv4Addr::new(10, 4, 0, 1)).map(|(from, to)| format!("{from} -> {to}")));
+            actual.extend(node_ports.map(|((protocol, port), to)| {
+                format!("{} {port} -> {}:{}", protocol.name(), to.address, to.port)
+            }));
+            actual.extend(
+                node_ports_on_loopback(&forwarding, Ipv4Addr::new(10, 4, 0, 1))
+                    .map(|(from, to)| format!("{from} -> {to}")),
+            );
             assert_eq!(actual, expected, "{spec}");
         }
     }
 
     #[test]
     fn terminating_endpoints_are_the_last_resort() {
-        let terminating =
-            |serving| json!({"addresses": ["10.4.0.2"], "conditions": {"ready": false, "serving": serving, "terminating": true}});
+        let terminating = |serving| {
+            json!({
+                "addresses": ["10.4.0.2"],
+                "conditions": {"ready": false, "serving": serving, "terminating": true},
+            })
+        };
         for (endpoints, expected) in [
             (json!([terminating(true)]), "[10.4.0.2:80]"),
             (json!([terminating(false)]), "[]"),
@@ -182,8 +260,14 @@ mod tests {
         ] {
             let spec = json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80}]});
             let mut forwarding = Forwarding::default();
-            add_services(&from_json(&[service("s", spec)], &[slice("s", json!([{"port": 80}]), endpoints)]), &mut forwarding);
-            assert_eq!(format!("{:?}", forwarding.services.values().next().unwrap().endpoints), expected);
+            add_services(
+                &from_json(&[service("s", spec)], &[slice("s", json!([{"port": 80}]), endpoints)]),
+                &mut forwarding,
+            );
+            assert_eq!(
+                format!("{:?}", forwarding.services.values().next().unwrap().endpoints),
+                expected
+            );
         }
     }
 
@@ -202,8 +286,12 @@ mod tests {
             ("Cluster", "Local", Some((false, true))),
             ("Local", "Local", Some((true, true))),
         ] {
-            let spec = json!({"clusterIP": "10.96.0.9", "internalTrafficPolicy": internal, "externalTrafficPolicy": external,
-                "ports": [{"port": 80, "name": "http", "nodePort": 30_080}]});
+            let spec = json!({
+                "clusterIP": "10.96.0.9",
+                "internalTrafficPolicy": internal,
+                "externalTrafficPolicy": external,
+                "ports": [{"port": 80, "name": "http", "nodePort": 30_080}],
+            });
             let mut forwarding = Forwarding::default();
             add_services(&from_json(&[service("s", spec)], &slices), &mut forwarding);
             let expected = expected.map(|(from_pods, from_outside)| LocalTraffic {
@@ -211,8 +299,13 @@ mod tests {
                 from_pods,
                 from_outside,
             });
-            assert_eq!(forwarding.local_traffic.values().next(), expected.as_ref(), "{internal} {external}");
-            let all: Vec<usize> = forwarding.services.values().map(|delivery| delivery.endpoints.len()).collect();
+            assert_eq!(
+                forwarding.local_traffic.values().next(),
+                expected.as_ref(),
+                "{internal} {external}"
+            );
+            let all: Vec<usize> =
+                forwarding.services.values().map(|delivery| delivery.endpoints.len()).collect();
             assert_eq!((all, forwarding.node_ports.len()), (vec![3], 1), "{internal} {external}");
         }
     }
@@ -221,15 +314,45 @@ mod tests {
     fn host_ports_forward_to_running_pods() {
         let running = json!({"phase": "Running", "podIP": "10.4.0.2"});
         let rows = [
-            (json!({"hostPort": 8080}), json!({}), running.clone(), vec!["* tcp 8080", "loopback 127.0.0.1:8080"]),
-            (json!({"hostPort": 53, "protocol": "UDP"}), json!({}), running.clone(), vec!["* udp 53"]),
-            (json!({"hostPort": 8080, "hostIP": "192.0.2.1"}), json!({}), running.clone(), vec!["192.0.2.1 tcp 8080"]),
-            (json!({"hostPort": 8080, "hostIP": "127.0.0.1"}), json!({}), running.clone(), vec!["loopback 127.0.0.1:8080"]),
-            (json!({"hostPort": 8080, "hostIP": "0.0.0.0"}), json!({}), running.clone(), vec!["* tcp 8080", "loopback 127.0.0.1:8080"]),
+            (
+                json!({"hostPort": 8080}),
+                json!({}),
+                running.clone(),
+                vec!["* tcp 8080", "loopback 127.0.0.1:8080"],
+            ),
+            (
+                json!({"hostPort": 53, "protocol": "UDP"}),
+                json!({}),
+                running.clone(),
+                vec!["* udp 53"],
+            ),
+            (
+                json!({"hostPort": 8080, "hostIP": "192.0.2.1"}),
+                json!({}),
+                running.clone(),
+                vec!["192.0.2.1 tcp 8080"],
+            ),
+            (
+                json!({"hostPort": 8080, "hostIP": "127.0.0.1"}),
+                json!({}),
+                running.clone(),
+                vec!["loopback 127.0.0.1:8080"],
+            ),
+            (
+                json!({"hostPort": 8080, "hostIP": "0.0.0.0"}),
+                json!({}),
+                running.clone(),
+                vec!["* tcp 8080", "loopback 127.0.0.1:8080"],
+            ),
             (json!({"hostPort": 8080, "hostIP": "fd00::1"}), json!({}), running.clone(), vec![]),
             (json!({}), json!({}), running.clone(), vec![]),
             (json!({"hostPort": 80}), json!({"hostNetwork": true}), running, vec![]),
-            (json!({"hostPort": 8080}), json!({}), json!({"phase": "Succeeded", "podIP": "10.4.0.2"}), vec![]),
+            (
+                json!({"hostPort": 8080}),
+                json!({}),
+                json!({"phase": "Succeeded", "podIP": "10.4.0.2"}),
+                vec![],
+            ),
             (json!({"hostPort": 8080}), json!({}), json!({"phase": "Pending"}), vec![]),
         ];
         for (port, extra, status, expected) in rows {
@@ -237,7 +360,10 @@ mod tests {
             port["containerPort"] = json!(80);
             let mut spec = json!({"containers": [{"name": "a", "ports": [port]}]});
             spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
-            let pod: Pod = piecework_codec::from_value(json!({"metadata": {"uid": "u"}, "spec": spec, "status": status})).unwrap();
+            let pod: Pod = piecework_codec::from_value(
+                json!({"metadata": {"uid": "u"}, "spec": spec, "status": status}),
+            )
+            .unwrap();
             let mut forwarding = Forwarding::default();
             let loopback = add_host_ports(&[Arc::new(pod)], &mut forwarding);
             let mut actual: Vec<String> = forwarding
@@ -245,7 +371,8 @@ mod tests {
                 .iter()
                 .map(|(frontend, target)| {
                     assert_eq!(target.to_string(), "10.4.0.2:80");
-                    let address = frontend.address.map_or("*".to_owned(), |address| address.to_string());
+                    let address =
+                        frontend.address.map_or("*".to_owned(), |address| address.to_string());
                     format!("{address} {} {}", frontend.protocol.name(), frontend.port)
                 })
                 .collect();

@@ -5,19 +5,24 @@
 
 use std::fmt::Debug;
 
-use k8s_openapi::api::core::v1::{Node, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::ListParams;
-use kube::{Client, Resource};
-use piecework_client::Api;
-use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::error_log::format_api_error;
+use k8s_openapi::api::{
+    core::v1::{Node, Service},
+    discovery::v1::EndpointSlice,
+};
+use kube::{Client, Resource, api::ListParams};
+use piecework_client::{
+    Api,
+    backoff::{Backoff, RetryLimits},
+    error_log::format_api_error,
+};
 use piecework_codec::Codec;
 use tokio::sync::watch;
 
 use super::routes;
-use crate::Options;
-use crate::limits::{NODE_RETRY_BASE, NODE_RETRY_CAP};
+use crate::{
+    Options,
+    limits::{NODE_RETRY_BASE, NODE_RETRY_CAP},
+};
 
 /// The checks that apply to one node.
 pub(crate) struct Prerequisites {
@@ -68,21 +73,27 @@ impl Prerequisites {
         }
         if self.needs_pod_cidr {
             let node = Api::<Node>::all(self.client.clone()).get_opt(&self.node).await;
-            let node = node.map_err(|error| format!("failed to get the Node: {}", format_api_error(&error)))?;
-            node.as_ref().and_then(routes::pod_cidr).ok_or("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")?;
+            let node = node
+                .map_err(|error| format!("failed to get the Node: {}", format_api_error(&error)))?;
+            node.as_ref()
+                .and_then(routes::pod_cidr)
+                .ok_or("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")?;
         }
         Ok(())
     }
 
-    async fn check_list<K: Resource<DynamicType = ()> + Clone + Codec + Debug>(&self) -> Result<(), String> {
+    async fn check_list<K: Resource<DynamicType = ()> + Clone + Codec + Debug>(
+        &self,
+    ) -> Result<(), String> {
         let resource = K::plural(&());
         match Api::<K>::all(self.client.clone()).list(&ListParams::default().limit(1)).await {
             Ok(_) => Ok(()),
             // `sync` tolerates kinds that the server does not serve.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            Err(kube::Error::Api(status)) if status.code == 403 => {
-                Err(format!("the agent is forbidden to list {resource}; apply piecework's deploy/agent/rbac.yaml to the cluster"))
-            }
+            Err(kube::Error::Api(status)) if status.code == 403 => Err(format!(
+                "the agent is forbidden to list {resource}; \
+                 apply piecework's deploy/agent/rbac.yaml to the cluster"
+            )),
             Err(error) => Err(format!("failed to list {resource}: {}", format_api_error(&error))),
         }
     }

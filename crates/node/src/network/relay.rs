@@ -5,17 +5,21 @@
 use std::net::SocketAddr;
 
 use piecework_runtime::{bridge_netns, forwarding::AddressRange};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
 
-use super::is_local;
-use super::peer_limits::PeerLimiter;
-use crate::accept;
-use crate::limits::{MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_POD};
+use super::{is_local, peer_limits::PeerLimiter};
+use crate::{
+    accept,
+    limits::{MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_POD},
+};
 
 /// Relays connections to `target`. Dropping the future closes them.
 pub async fn run(listener: TcpListener, target: SocketAddr, pods: AddressRange) {
-    let mut limiter = PeerLimiter::new(MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_POD, pods);
+    let mut limiter =
+        PeerLimiter::new(MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_POD, pods);
     let mut connections = JoinSet::new();
     loop {
         let (stream, peer) = accept::next(&listener, "a Pod connection").await;

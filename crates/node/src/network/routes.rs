@@ -3,22 +3,30 @@
 //! The CIDR is published in `spec.podCIDR` and must not overlap another node's. CIDRs that cover a
 //! host or Service address get no route, so that a node cannot hijack that traffic.
 
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::{Node, NodeSpec};
 use kube::api::ListParams;
-use piecework_client::Api;
-use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::error_log::format_api_error;
-use piecework_client::patch::{Patch, is_transient, patch};
-use piecework_runtime::Runtime;
-use piecework_runtime::forwarding::{AddressRange, MAX_POD_PREFIX_LEN, PodRoute};
+use piecework_client::{
+    Api,
+    backoff::{Backoff, RetryLimits},
+    error_log::format_api_error,
+    patch::{Patch, is_transient, patch},
+};
+use piecework_runtime::{
+    Runtime,
+    forwarding::{AddressRange, MAX_POD_PREFIX_LEN, PodRoute},
+};
 use serde_json::json;
 
 use super::ClusterNetwork;
-use crate::limits::{POD_CIDR_ATTEMPTS, NODE_RETRY_CAP, WRITE_RETRY_BASE};
-use crate::registration::COMPONENT;
+use crate::{
+    limits::{NODE_RETRY_CAP, POD_CIDR_ATTEMPTS, WRITE_RETRY_BASE},
+    registration::COMPONENT,
+};
 
 /// Returns the Node's IPv4 Pod CIDR.
 pub fn pod_cidr(node: &Node) -> Option<AddressRange> {
@@ -34,7 +42,10 @@ fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
 }
 
 /// Returns the addresses of the nodes and the API server, which no Pod CIDR may contain.
-fn host_addresses<'a>(nodes: impl Iterator<Item = &'a Node>, cluster: Option<&ClusterNetwork>) -> Vec<Ipv4Addr> {
+fn host_addresses<'a>(
+    nodes: impl Iterator<Item = &'a Node>,
+    cluster: Option<&ClusterNetwork>,
+) -> Vec<Ipv4Addr> {
     let api = cluster.and_then(|cluster| to_ipv4(cluster.api.ip()));
     nodes.filter_map(internal_ip).chain(api).collect()
 }
@@ -47,14 +58,22 @@ fn to_ipv4(address: IpAddr) -> Option<Ipv4Addr> {
 }
 
 /// Computes the routes to Pods on other hosts, sorted by CIDR.
-pub fn compute(nodes: &[Arc<Node>], own_name: &str, own_address: IpAddr, cluster: Option<&ClusterNetwork>) -> Vec<PodRoute> {
+pub fn compute(
+    nodes: &[Arc<Node>],
+    own_name: &str,
+    own_address: IpAddr,
+    cluster: Option<&ClusterNetwork>,
+) -> Vec<PodRoute> {
     let mut hosts = host_addresses(nodes.iter().map(|node| &**node), cluster);
     hosts.extend(to_ipv4(own_address));
     // The API server decides which ranges nodes may choose, and an administrator may assign any
     // other, so only reject unsafe ones.
     let is_for_pods = |range: AddressRange| {
-        let overlaps_services = cluster.is_some_and(|cluster| cluster.service_range.overlaps(range));
-        range.prefix() <= MAX_POD_PREFIX_LEN && !overlaps_services && !hosts.iter().any(|address| range.contains(*address))
+        let overlaps_services =
+            cluster.is_some_and(|cluster| cluster.service_range.overlaps(range));
+        range.prefix() <= MAX_POD_PREFIX_LEN
+            && !overlaps_services
+            && !hosts.iter().any(|address| range.contains(*address))
     };
     let mut routes: Vec<PodRoute> = nodes
         .iter()
@@ -76,29 +95,43 @@ pub fn compute(nodes: &[Arc<Node>], own_name: &str, own_address: IpAddr, cluster
 ///
 /// Fails if the CIDR in use conflicts with the cluster's assignments, no CIDR is free, or a runtime
 /// or API call fails. Other nodes then have no route to the local Pods.
-pub async fn assign_pod_cidr(client: &kube::Client, runtime: &dyn Runtime, cluster: &ClusterNetwork, node: &Node) -> Result<(), String> {
+pub async fn assign_pod_cidr(
+    client: &kube::Client,
+    runtime: &dyn Runtime,
+    cluster: &ClusterNetwork,
+    node: &Node,
+) -> Result<(), String> {
     let nodes: Api<Node> = Api::all(client.clone());
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let describe = |error: kube::Error| format_api_error(&error);
     let mut rejected = Vec::new();
     for _ in 0..POD_CIDR_ATTEMPTS {
         let all = list_nodes(&nodes).await.map_err(describe)?;
-        let assigned = all.iter().find(|node| node.metadata.name.as_deref() == Some(name)).and_then(pod_cidr);
+        let assigned =
+            all.iter().find(|node| node.metadata.name.as_deref() == Some(name)).and_then(pod_cidr);
         let others = all.iter().filter(|node| node.metadata.name.as_deref() != Some(name));
-        let hosts = host_addresses(all.iter(), Some(cluster)).into_iter().filter_map(|address| AddressRange::new(address, 32));
-        let unavailable: Vec<AddressRange> = others.filter_map(pod_cidr).chain(hosts).chain(rejected.iter().copied()).collect();
-        let chosen = runtime.choose_network(assigned, salt(name), cluster.service_range, &unavailable).await.map_err(|error| error.to_string())?;
+        let hosts = host_addresses(all.iter(), Some(cluster))
+            .into_iter()
+            .filter_map(|address| AddressRange::new(address, 32));
+        let unavailable: Vec<AddressRange> =
+            others.filter_map(pod_cidr).chain(hosts).chain(rejected.iter().copied()).collect();
+        let chosen = runtime
+            .choose_network(assigned, salt(name), cluster.service_range, &unavailable)
+            .await
+            .map_err(|error| error.to_string())?;
         let Some(chosen) = chosen else { return Ok(()) };
         match assigned {
             Some(assigned) if assigned == chosen => return Ok(()),
             Some(assigned) => {
                 return Err(format!(
-                    "Pods are running in {chosen}, but the Node's podCIDR is {assigned}; remove all Pods and restart the agent to switch"
+                    "Pods are running in {chosen}, but the Node's podCIDR is {assigned}; \
+                     remove all Pods and restart the agent to switch"
                 ));
             }
             None if unavailable.iter().any(|range| range.overlaps(chosen)) => {
                 return Err(format!(
-                    "Pods are running in {chosen}, which is in use or was rejected; remove all Pods and restart the agent to switch"
+                    "Pods are running in {chosen}, which is in use or was rejected; \
+                     remove all Pods and restart the agent to switch"
                 ));
             }
             None => {}
@@ -121,7 +154,10 @@ async fn list_nodes(nodes: &Api<Node>) -> Result<Vec<Node>, kube::Error> {
     loop {
         match nodes.list(&ListParams::default()).await {
             Err(error) if is_transient(&error) => {
-                tracing::warn!("failed to list Nodes for Pod CIDR assignment; retrying: {}", format_api_error(&error));
+                tracing::warn!(
+                    "failed to list Nodes for Pod CIDR assignment; retrying: {}",
+                    format_api_error(&error)
+                );
                 tokio::time::sleep(backoff.fail()).await;
             }
             result => return result.map(|list| list.items),
@@ -142,7 +178,10 @@ pub async fn publish_pod_cidr(
     name: &str,
     range: AddressRange,
 ) -> Result<(), String> {
-    let kept = runtime.choose_network(Some(range), 0, cluster.service_range, &[]).await.map_err(|error| error.to_string())?;
+    let kept = runtime
+        .choose_network(Some(range), 0, cluster.service_range, &[])
+        .await
+        .map_err(|error| error.to_string())?;
     if kept.is_none() {
         return Ok(());
     }
@@ -151,7 +190,10 @@ pub async fn publish_pod_cidr(
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 422 => {
             let reason = &status.message;
-            Err(format!("Pods are running in {range}, which was rejected ({reason}); remove all Pods and restart the agent to switch"))
+            Err(format!(
+                "Pods are running in {range}, which was rejected ({reason}); \
+                 remove all Pods and restart the agent to switch"
+            ))
         }
         Err(error) => Err(format_api_error(&error)),
     }
@@ -177,11 +219,16 @@ mod tests {
     use super::*;
 
     fn node(name: &str, range: Value, address: &str) -> Arc<Node> {
-        let addresses = json!([{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]);
+        let addresses = json!([
+            {"type": "Hostname", "address": name},
+            {"type": "InternalIP", "address": address}
+        ]);
         Arc::new(
-            piecework_codec::from_value(
-                json!({"metadata": {"name": name}, "spec": {"podCIDR": range}, "status": {"addresses": addresses}}),
-            )
+            piecework_codec::from_value(json!({
+                "metadata": {"name": name},
+                "spec": {"podCIDR": range},
+                "status": {"addresses": addresses},
+            }))
             .unwrap(),
         )
     }
@@ -205,15 +252,20 @@ mod tests {
             node("services", json!("10.96.0.0/22"), "192.0.2.5"),
             node("everything", json!("0.0.0.0/0"), "192.0.2.5"),
         ];
-        let cluster = ClusterNetwork { api: "198.51.100.7:6443".parse().unwrap(), service_range: "10.96.0.0/16".parse().unwrap() };
+        let cluster = ClusterNetwork {
+            api: "198.51.100.7:6443".parse().unwrap(),
+            service_range: "10.96.0.0/16".parse().unwrap(),
+        };
         let routes = compute(&nodes, "a", "192.0.2.1".parse().unwrap(), Some(&cluster));
-        let actual: Vec<String> = routes.iter().map(|route| format!("{} via {}", route.pods, route.gateway)).collect();
+        let actual: Vec<String> =
+            routes.iter().map(|route| format!("{} via {}", route.pods, route.gateway)).collect();
         assert_eq!(actual, ["10.4.4.0/22 via 192.0.2.2", "10.4.8.0/22 via 192.0.2.3"]);
     }
 
     #[test]
     fn salt_spreads_node_names() {
-        let offsets: std::collections::BTreeSet<u64> = (0..100).map(|number| salt(&format!("node-{number}")) % 16_384).collect();
+        let offsets: std::collections::BTreeSet<u64> =
+            (0..100).map(|number| salt(&format!("node-{number}")) % 16_384).collect();
         assert!(offsets.len() > 95, "{}", offsets.len());
     }
 }

@@ -3,8 +3,10 @@
 //! A container gets variables for the API server and for each Service in its namespace that has a
 //! cluster IP.
 
-use super::services::{ServiceKind, Services};
-use super::{API_SERVICE_PORT, ClusterNetwork};
+use super::{
+    API_SERVICE_PORT, ClusterNetwork,
+    services::{ServiceKind, Services},
+};
 
 /// A Service as exposed in environment variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,10 +32,15 @@ pub fn api(network: &ClusterNetwork, host_network: bool) -> Link {
 /// Returns links for the Services in `namespace` that have a cluster IP, except the API server's,
 /// which is added separately.
 pub fn for_namespace(services: &Services, namespace: &str) -> Vec<Link> {
-    let in_namespace = services.iter().filter(|((candidate, name), _)| candidate == namespace && (namespace, name.as_str()) != ("default", "kubernetes"));
+    let in_namespace = services.iter().filter(|((candidate, name), _)| {
+        candidate == namespace && (namespace, name.as_str()) != ("default", "kubernetes")
+    });
     let links = in_namespace.filter_map(|((_, name), service)| {
         let ServiceKind::ClusterIp(address) = service.kind else { return None };
-        let ports = service.ports.iter().map(|port| (port.name.clone(), port.port, port.protocol.name().to_uppercase()));
+        let ports = service
+            .ports
+            .iter()
+            .map(|port| (port.name.clone(), port.port, port.protocol.name().to_uppercase()));
         Some(Link { name: name.clone(), address: address.to_string(), ports: ports.collect() })
     });
     links.collect()
@@ -48,8 +55,15 @@ fn link_variables(link: &Link) -> Vec<(String, String)> {
     let Some((_, first, _)) = link.ports.first() else { return Vec::new() };
     let name = to_env_name(&link.name);
     // An IPv6 address in a URL or before a port needs brackets.
-    let host = if link.address.contains(':') { format!("[{}]", link.address) } else { link.address.clone() };
-    let mut env = vec![(format!("{name}_SERVICE_HOST"), link.address.clone()), (format!("{name}_SERVICE_PORT"), first.to_string())];
+    let host = if link.address.contains(':') {
+        format!("[{}]", link.address)
+    } else {
+        link.address.clone()
+    };
+    let mut env = vec![
+        (format!("{name}_SERVICE_HOST"), link.address.clone()),
+        (format!("{name}_SERVICE_PORT"), first.to_string()),
+    ];
     for (port_name, port, _) in link.ports.iter().filter(|(port_name, ..)| !port_name.is_empty()) {
         env.push((format!("{name}_SERVICE_PORT_{}", to_env_name(port_name)), port.to_string()));
     }
@@ -82,14 +96,21 @@ mod tests {
 
     #[test]
     fn api_server_variables() {
-        let network = ClusterNetwork { api: "0.0.0.0:7443".parse().unwrap(), service_range: "10.96.0.0/12".parse().unwrap() };
+        let network = ClusterNetwork {
+            api: "0.0.0.0:7443".parse().unwrap(),
+            service_range: "10.96.0.0/12".parse().unwrap(),
+        };
         assert_eq!(
             render(&[api(&network, false)]),
-            "KUBERNETES_SERVICE_HOST=10.96.0.1\nKUBERNETES_SERVICE_PORT=443\nKUBERNETES_SERVICE_PORT_HTTPS=443\nKUBERNETES_PORT=tcp://10.96.0.1:443\n\
-             KUBERNETES_PORT_443_TCP=tcp://10.96.0.1:443\nKUBERNETES_PORT_443_TCP_PROTO=tcp\nKUBERNETES_PORT_443_TCP_PORT=443\n\
-             KUBERNETES_PORT_443_TCP_ADDR=10.96.0.1\n"
+            "KUBERNETES_SERVICE_HOST=10.96.0.1\nKUBERNETES_SERVICE_PORT=443\n\
+             KUBERNETES_SERVICE_PORT_HTTPS=443\nKUBERNETES_PORT=tcp://10.96.0.1:443\n\
+             KUBERNETES_PORT_443_TCP=tcp://10.96.0.1:443\nKUBERNETES_PORT_443_TCP_PROTO=tcp\n\
+             KUBERNETES_PORT_443_TCP_PORT=443\nKUBERNETES_PORT_443_TCP_ADDR=10.96.0.1\n"
         );
-        assert!(render(&[api(&network, true)]).starts_with("KUBERNETES_SERVICE_HOST=127.0.0.1\nKUBERNETES_SERVICE_PORT=7443\n"));
+        assert!(
+            render(&[api(&network, true)])
+                .starts_with("KUBERNETES_SERVICE_HOST=127.0.0.1\nKUBERNETES_SERVICE_PORT=7443\n")
+        );
     }
 
     #[test]
@@ -100,12 +121,19 @@ mod tests {
         let services = from_json(
             &[
                 service("kubernetes", json!({"clusterIP": "10.96.0.1", "ports": [{"port": 443}]})),
-                service("web", json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80, "name": "http"}]})),
+                service(
+                    "web",
+                    json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80, "name": "http"}]}),
+                ),
                 service("ring", json!({"clusterIP": "None"})),
             ],
             &[],
         );
-        let web = Link { name: "web".into(), address: "10.96.0.9".into(), ports: vec![("http".into(), 80, "TCP".into())] };
+        let web = Link {
+            name: "web".into(),
+            address: "10.96.0.9".into(),
+            ports: vec![("http".into(), 80, "TCP".into())],
+        };
         assert_eq!(for_namespace(&services, "default"), [web]);
         assert_eq!(for_namespace(&services, "other"), []);
     }
@@ -119,11 +147,16 @@ mod tests {
         };
         assert_eq!(
             render(&[link]),
-            "MY_QUEUE_SERVICE_HOST=10.96.0.9\nMY_QUEUE_SERVICE_PORT=6379\nMY_QUEUE_SERVICE_PORT_DNS_UDP=53\nMY_QUEUE_PORT=tcp://10.96.0.9:6379\n\
-             MY_QUEUE_PORT_6379_TCP=tcp://10.96.0.9:6379\nMY_QUEUE_PORT_6379_TCP_PROTO=tcp\nMY_QUEUE_PORT_6379_TCP_PORT=6379\n\
-             MY_QUEUE_PORT_6379_TCP_ADDR=10.96.0.9\nMY_QUEUE_PORT_53_UDP=udp://10.96.0.9:53\nMY_QUEUE_PORT_53_UDP_PROTO=udp\n\
+            "MY_QUEUE_SERVICE_HOST=10.96.0.9\nMY_QUEUE_SERVICE_PORT=6379\n\
+             MY_QUEUE_SERVICE_PORT_DNS_UDP=53\nMY_QUEUE_PORT=tcp://10.96.0.9:6379\n\
+             MY_QUEUE_PORT_6379_TCP=tcp://10.96.0.9:6379\nMY_QUEUE_PORT_6379_TCP_PROTO=tcp\n\
+             MY_QUEUE_PORT_6379_TCP_PORT=6379\nMY_QUEUE_PORT_6379_TCP_ADDR=10.96.0.9\n\
+             MY_QUEUE_PORT_53_UDP=udp://10.96.0.9:53\nMY_QUEUE_PORT_53_UDP_PROTO=udp\n\
              MY_QUEUE_PORT_53_UDP_PORT=53\nMY_QUEUE_PORT_53_UDP_ADDR=10.96.0.9\n"
         );
-        assert_eq!(render(&[Link { name: "x".into(), address: "10.96.0.9".into(), ports: vec![] }]), "");
+        assert_eq!(
+            render(&[Link { name: "x".into(), address: "10.96.0.9".into(), ports: vec![] }]),
+            ""
+        );
     }
 }

@@ -3,12 +3,9 @@
 //! Only IPv4 is supported. Incomplete Services are skipped, and endpoints are sorted for stable
 //! comparison.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
-use k8s_openapi::api::core::v1;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::{core::v1, discovery::v1::EndpointSlice};
 use piecework_runtime::forwarding::Protocol;
 
 /// Label of an EndpointSlice that names its Service.
@@ -83,7 +80,8 @@ pub type Services = BTreeMap<(String, String), Service>;
 
 /// Joins Services with their slices, as `node` sees them.
 pub fn join(services: &[Arc<v1::Service>], slices: &[Arc<EndpointSlice>], node: &str) -> Services {
-    let mut all: Services = services.iter().filter_map(|service| convert_service(service)).collect();
+    let mut all: Services =
+        services.iter().filter_map(|service| convert_service(service)).collect();
     for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
         let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
         let (Some(namespace), Some(name)) = (&slice.metadata.namespace, name) else { continue };
@@ -116,7 +114,10 @@ fn convert_service(service: &v1::Service) -> Option<((String, String), Service)>
         })
     });
     let sticky = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
-        let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
+        let seconds = spec
+            .session_affinity_config
+            .as_ref()
+            .and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
         seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS)
     });
     let external_local = spec.external_traffic_policy.as_deref() == Some(LOCAL);
@@ -154,9 +155,14 @@ fn endpoints(slice: &EndpointSlice, node: &str) -> impl Iterator<Item = Endpoint
         .collect();
     slice.endpoints.iter().flatten().flat_map(move |endpoint| {
         // An unset condition means ready (API reference, EndpointConditions).
-        let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
-        let addresses: Vec<Ipv4Addr> = endpoint.addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        let draining = endpoint.conditions.as_ref().is_some_and(|state| state.terminating == Some(true) && state.serving != Some(false));
+        let ready =
+            endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
+        let addresses: Vec<Ipv4Addr> =
+            endpoint.addresses.iter().filter_map(|address| address.parse().ok()).collect();
+        let draining = endpoint
+            .conditions
+            .as_ref()
+            .is_some_and(|state| state.terminating == Some(true) && state.serving != Some(false));
         let is_local = endpoint.node_name.as_deref() == Some(node);
         let (hostname, ports) = (endpoint.hostname.clone(), ports.clone());
         addresses.into_iter().map(move |address| Endpoint {
@@ -192,10 +198,14 @@ pub mod tests {
 
     /// Builds the model from Service and EndpointSlice JSON.
     pub fn from_json(services: &[Value], slices: &[Value]) -> Services {
-        let services: Vec<Arc<v1::Service>> =
-            services.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
-        let slices: Vec<Arc<EndpointSlice>> =
-            slices.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
+        let services: Vec<Arc<v1::Service>> = services
+            .iter()
+            .map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap()))
+            .collect();
+        let slices: Vec<Arc<EndpointSlice>> = slices
+            .iter()
+            .map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap()))
+            .collect();
         join(&services, &slices, NODE)
     }
 
@@ -204,14 +214,26 @@ pub mod tests {
     }
 
     pub fn slice(service: &str, ports: Value, endpoints: Value) -> Value {
-        json!({"metadata": {"namespace": "default", "labels": {SERVICE_NAME: service}}, "addressType": "IPv4", "ports": ports, "endpoints": endpoints})
+        json!({
+            "metadata": {"namespace": "default", "labels": {SERVICE_NAME: service}},
+            "addressType": "IPv4",
+            "ports": ports,
+            "endpoints": endpoints,
+        })
     }
 
     #[test]
     fn joins_services_with_slices() {
         let all = from_json(
             &[
-                service("web", json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80, "name": "http"}], "sessionAffinity": "ClientIP"})),
+                service(
+                    "web",
+                    json!({
+                        "clusterIP": "10.96.0.9",
+                        "ports": [{"port": 80, "name": "http"}],
+                        "sessionAffinity": "ClientIP",
+                    }),
+                ),
                 service("none", json!({"clusterIP": "None"})),
                 service("out", json!({"type": "ExternalName", "externalName": "example.com"})),
                 service("new", json!({})),
@@ -221,9 +243,16 @@ pub mod tests {
                 slice(
                     "web",
                     json!([{"name": "http", "port": 8080}]),
-                    json!([{"addresses": ["10.4.0.3"]}, {"addresses": ["10.4.0.2"], "conditions": {"ready": false}}]),
+                    json!([
+                        {"addresses": ["10.4.0.3"]},
+                        {"addresses": ["10.4.0.2"], "conditions": {"ready": false}}
+                    ]),
                 ),
-                slice("web", json!([{"name": "http", "port": 8080}]), json!([{"addresses": ["10.4.0.3"]}])),
+                slice(
+                    "web",
+                    json!([{"name": "http", "port": 8080}]),
+                    json!([{"addresses": ["10.4.0.3"]}]),
+                ),
                 slice("gone", json!([]), json!([{"addresses": ["10.4.0.3"]}])),
             ],
         );
@@ -231,7 +260,11 @@ pub mod tests {
         assert_eq!(names, ["none", "out", "web"]);
         let web = &all[&("default".to_owned(), "web".to_owned())];
         assert_eq!(web.sticky_seconds, Some(10_800));
-        let actual: Vec<(String, bool)> = web.endpoints.iter().map(|endpoint| (endpoint.address.to_string(), endpoint.ready)).collect();
+        let actual: Vec<(String, bool)> = web
+            .endpoints
+            .iter()
+            .map(|endpoint| (endpoint.address.to_string(), endpoint.ready))
+            .collect();
         assert_eq!(actual, [("10.4.0.2".to_owned(), false), ("10.4.0.3".to_owned(), true)]);
     }
 }

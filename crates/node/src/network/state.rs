@@ -3,29 +3,44 @@
 //! The network is initialized once, when a Pod or node port first needs it. Rule updates are
 //! serialized.
 
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::has_terminated;
-use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::informer::Cache;
-use piecework_runtime::forwarding::{AddressRange, ServiceBackends, Forwarding, PodNetwork, PodRoute, Protocol, ServiceAddress};
-use piecework_runtime::{Error, Runtime, bridge_netns, listener};
-use tokio::net::TcpListener;
-use tokio::sync::{Notify, OnceCell, SetOnce, watch};
-use tokio::task::{AbortHandle, JoinSet};
+use piecework_client::{
+    backoff::{Backoff, RetryLimits},
+    informer::Cache,
+};
+use piecework_runtime::{
+    Error, Runtime, bridge_netns,
+    forwarding::{
+        AddressRange, Forwarding, PodNetwork, PodRoute, Protocol, ServiceAddress, ServiceBackends,
+    },
+    listener,
+};
+use tokio::{
+    net::TcpListener,
+    sync::{Notify, OnceCell, SetOnce, watch},
+    task::{AbortHandle, JoinSet},
+};
 
-use super::ClusterDns;
-use super::dns;
-use super::dns::zone::Zone;
-use super::plan::{self, LoopbackPort};
-use super::service_links::{self, Link};
-use super::services::{ServiceKind, Services};
-use super::{API_SERVICE_PORT, ClusterNetwork, DOMAIN, host_pods, relay};
+use super::{
+    API_SERVICE_PORT, ClusterDns, ClusterNetwork, DOMAIN, dns,
+    dns::zone::Zone,
+    host_pods,
+    plan::{self, LoopbackPort},
+    relay,
+    service_links::{self, Link},
+    services::{ServiceKind, Services},
+};
 use crate::limits::{FIRST_RULES_WAIT, FORWARDING_RETRY_CAP, SERVICES_WAIT, WRITE_RETRY_BASE};
 
 /// The network of one node.
@@ -67,7 +82,13 @@ struct ActiveNetwork {
 }
 
 impl Network {
-    pub fn new(runtime: Arc<dyn Runtime>, node: String, cluster: Option<ClusterNetwork>, pods: Cache<Pod>, changed: Arc<Notify>) -> Self {
+    pub fn new(
+        runtime: Arc<dyn Runtime>,
+        node: String,
+        cluster: Option<ClusterNetwork>,
+        pods: Cache<Pod>,
+        changed: Arc<Notify>,
+    ) -> Self {
         Network {
             runtime,
             node,
@@ -108,7 +129,8 @@ impl Network {
     /// Retries [`Self::ensure_ready`] until it succeeds. Needed for Pods that are already running,
     /// since no start would trigger a retry.
     pub async fn retry_until_ready(&self) {
-        let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
+        let mut backoff =
+            Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
         while let Err(error) = self.ensure_ready().await {
             tracing::warn!(error, "failed to set up Services for running Pods; retrying");
             tokio::time::sleep(backoff.fail()).await;
@@ -124,7 +146,9 @@ impl Network {
         } else {
             return None;
         };
-        Some(format!("Pods cannot start: the agent has not been able to list {missing}; see its log"))
+        Some(format!(
+            "Pods cannot start: the agent has not been able to list {missing}; see its log"
+        ))
     }
 
     /// Returns the Pod CIDR once the network is initialized.
@@ -154,13 +178,21 @@ impl Network {
     /// every other cluster on this host uses too.
     fn services_from_host(&self) -> BTreeSet<ServiceAddress> {
         let mut all = BTreeSet::new();
-        let is_needed = self.pods.list().iter().any(|pod| host_pods::uses_host_network(pod) && !has_terminated(pod));
+        let is_needed = self
+            .pods
+            .list()
+            .iter()
+            .any(|pod| host_pods::uses_host_network(pod) && !has_terminated(pod));
         let Some(cluster) = self.cluster.as_ref().filter(|_| is_needed) else { return all };
         for service in self.services.borrow().values() {
             if let ServiceKind::ClusterIp(address) = service.kind
                 && address != cluster.api_service()
             {
-                all.extend(service.ports.iter().map(|port| ServiceAddress { address, protocol: port.protocol, port: port.port }));
+                all.extend(service.ports.iter().map(|port| ServiceAddress {
+                    address,
+                    protocol: port.protocol,
+                    port: port.port,
+                }));
             }
         }
         all
@@ -172,7 +204,12 @@ impl Network {
     /// # Errors
     ///
     /// Fails if Services are needed and have not synced in time.
-    pub async fn links(&self, namespace: &str, host_network: bool, all: bool) -> Result<Vec<Link>, String> {
+    pub async fn links(
+        &self,
+        namespace: &str,
+        host_network: bool,
+        all: bool,
+    ) -> Result<Vec<Link>, String> {
         let Some(cluster) = &self.cluster else { return Ok(Vec::new()) };
         let mut links = vec![service_links::api(cluster, host_network)];
         if all {
@@ -185,28 +222,55 @@ impl Network {
     /// Waits for the initial Service list. Starts are not interruptible, so without a timeout
     /// neither the Pod nor the agent could stop.
     async fn wait_for_services(&self) -> Result<(), String> {
-        tokio::time::timeout(SERVICES_WAIT, self.services_synced.wait()).await.map(drop).map_err(|_| "timed out waiting for the initial Service list".to_owned())
+        tokio::time::timeout(SERVICES_WAIT, self.services_synced.wait())
+            .await
+            .map(drop)
+            .map_err(|_| "timed out waiting for the initial Service list".to_owned())
     }
 
     async fn initialize(&self, cluster: &ClusterNetwork) -> Result<Option<ActiveNetwork>, String> {
-        let Some(pods) = self.runtime.pod_network(cluster.service_range).await.map_err(|error| error.to_string())? else {
+        let Some(pods) = self
+            .runtime
+            .pod_network(cluster.service_range)
+            .await
+            .map_err(|error| error.to_string())?
+        else {
             return Ok(None);
         };
         // The previous agent's rules still serve host ports and other nodes. Wait for the data
         // needed to preserve them.
-        let _ = tokio::time::timeout(FIRST_RULES_WAIT, futures::future::join(self.pods.synced(), self.routes_synced.wait())).await;
+        let _ = tokio::time::timeout(
+            FIRST_RULES_WAIT,
+            futures::future::join(self.pods.synced(), self.routes_synced.wait()),
+        )
+        .await;
         let (api, api_relay) = api_for_pods(cluster, pods)?;
-        let sockets = dns::bind(pods.gateway).await.map_err(|error| format!("failed to start the DNS server on {}: {error}", pods.gateway))?;
-        let ready = ActiveNetwork { pods, api, dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway }, dns_redirects: sockets.redirects() };
+        let sockets = dns::bind(pods.gateway).await.map_err(|error| {
+            format!("failed to start the DNS server on {}: {error}", pods.gateway)
+        })?;
+        let ready = ActiveNetwork {
+            pods,
+            api,
+            dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway },
+            dns_redirects: sockets.redirects(),
+        };
         if !ready.dns_redirects.is_empty() {
-            tracing::warn!("port 53 on {} is in use; redirecting Pod DNS queries with nftables", pods.gateway);
+            tracing::warn!(
+                "port 53 on {} is in use; redirecting Pod DNS queries with nftables",
+                pods.gateway
+            );
         }
         self.apply_to(cluster, &ready).await?;
         // Spawn the servers last, so that a retry after a failure finds the ports free.
         if let Some(listener) = api_relay {
             self.spawn(relay::run(listener, cluster.api_on_host(), pods.range));
         }
-        let zone = Zone { domain: DOMAIN.into(), services: cluster.service_range, pods: pods.range, api: cluster.api_service() };
+        let zone = Zone {
+            domain: DOMAIN.into(),
+            services: cluster.service_range,
+            pods: pods.range,
+            api: cluster.api_service(),
+        };
         self.spawn(dns::Server::new(zone, self.services.subscribe()).run(sockets));
         Ok(Some(ready))
     }
@@ -222,7 +286,12 @@ impl Network {
     /// initialized, only routes are updated.
     pub(super) async fn apply(&self) -> Result<(), String> {
         // Node ports must work on every node, even one without Pods.
-        let has_node_ports = self.services.borrow().values().flat_map(|service| &service.ports).any(|port| port.node_port.is_some());
+        let has_node_ports = self
+            .services
+            .borrow()
+            .values()
+            .flat_map(|service| &service.ports)
+            .any(|port| port.node_port.is_some());
         if has_node_ports || !self.services_from_host().is_empty() {
             self.ensure_ready().await?;
         }
@@ -243,23 +312,40 @@ impl Network {
         let routes = self.routes.borrow().clone();
         // A node without peers has no routes to remove, and must not touch those of another
         // cluster's agent on this host.
-        if let Some(routes) = routes.filter(|routes| self.has_routes.swap(!routes.is_empty(), Ordering::Relaxed) || !routes.is_empty()) {
+        if let Some(routes) = routes.filter(|routes| {
+            self.has_routes.swap(!routes.is_empty(), Ordering::Relaxed) || !routes.is_empty()
+        }) {
             self.log_unreachable(self.runtime.route(&routes).await?);
         }
         Ok(())
     }
 
-    async fn apply_to(&self, cluster: &ClusterNetwork, ready: &ActiveNetwork) -> Result<(), String> {
+    async fn apply_to(
+        &self,
+        cluster: &ClusterNetwork,
+        ready: &ActiveNetwork,
+    ) -> Result<(), String> {
         let mut relays = self.relays.lock().await;
-        let mut forwarding = Forwarding { service_range: Some(cluster.service_range), ..Forwarding::default() };
+        let mut forwarding =
+            Forwarding { service_range: Some(cluster.service_range), ..Forwarding::default() };
         plan::add_services(&self.services.borrow(), &mut forwarding);
         forwarding.from_host = self.services_from_host();
         // Override the Service object: only the agent knows how its Pods reach the API server.
-        let service = ServiceAddress { address: cluster.api_service(), protocol: Protocol::Tcp, port: API_SERVICE_PORT };
-        forwarding.services.insert(service, ServiceBackends { endpoints: vec![ready.api], affinity_seconds: None });
+        let service = ServiceAddress {
+            address: cluster.api_service(),
+            protocol: Protocol::Tcp,
+            port: API_SERVICE_PORT,
+        };
+        forwarding.services.insert(
+            service,
+            ServiceBackends { endpoints: vec![ready.api], affinity_seconds: None },
+        );
         forwarding.local_traffic.remove(&service);
         for (frontend, backend) in &ready.dns_redirects {
-            forwarding.services.insert(*frontend, ServiceBackends { endpoints: vec![*backend], affinity_seconds: None });
+            forwarding.services.insert(
+                *frontend,
+                ServiceBackends { endpoints: vec![*backend], affinity_seconds: None },
+            );
         }
         let mut on_loopback = plan::add_host_ports(&self.pods.list(), &mut forwarding);
         on_loopback.extend(plan::node_ports_on_loopback(&forwarding, ready.pods.gateway));
@@ -267,7 +353,9 @@ impl Network {
         // Routes are host-wide: `piecework run` must not remove those of an agent on the same host.
         if let Some(routes) = routes {
             forwarding.pod_networks = routes.iter().map(|route| route.pods).collect();
-            self.log_unreachable(self.runtime.route(&routes).await.map_err(|error| error.to_string())?);
+            self.log_unreachable(
+                self.runtime.route(&routes).await.map_err(|error| error.to_string())?,
+            );
         }
         match self.runtime.forward(&forwarding).await {
             // Pods that do not use Services can still run.
@@ -285,7 +373,9 @@ impl Network {
             if let Entry::Vacant(vacant) = relays.entry(port) {
                 // Bind immediately if possible, since the Pod may be about to use the port.
                 let (first, pods) = (listener::bind(port.0), ready.pods.range);
-                vacant.insert(self.spawn(async move { relay::run(listen_when_free(port.0, first).await, port.1.into(), pods).await }));
+                vacant.insert(self.spawn(async move {
+                    relay::run(listen_when_free(port.0, first).await, port.1.into(), pods).await
+                }));
             }
         }
         Ok(())
@@ -295,7 +385,8 @@ impl Network {
         let mut logged = self.unreachable.lock().unwrap_or_else(PoisonError::into_inner);
         for (route, reason) in current.iter().filter(|entry| !logged.contains(entry)) {
             tracing::warn!(
-                "no route to the Pods of {} in {}: {reason} (put the nodes on the same subnet or add the route manually)",
+                "no route to the Pods of {} in {}: {reason} (put the nodes on the same subnet or \
+                 add the route manually)",
                 route.gateway,
                 route.pods
             );
@@ -306,13 +397,20 @@ impl Network {
 
 /// Retries binding `address`, starting from the result `first`. A previous Pod's relay or another
 /// process may hold the port temporarily.
-async fn listen_when_free(address: SocketAddrV4, first: std::io::Result<TcpListener>) -> TcpListener {
-    let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
+async fn listen_when_free(
+    address: SocketAddrV4,
+    first: std::io::Result<TcpListener>,
+) -> TcpListener {
+    let mut backoff =
+        Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
     let (mut result, mut failures) = (first, 0_u64);
     loop {
         match result {
             Ok(listener) => return listener,
-            Err(error) if failures == 1 => tracing::warn!("failed to listen on loopback port {}; retrying: {error}", address.port()),
+            Err(error) if failures == 1 => tracing::warn!(
+                "failed to listen on loopback port {}; retrying: {error}",
+                address.port()
+            ),
             Err(_) => {}
         }
         failures += 1;
@@ -323,14 +421,25 @@ async fn listen_when_free(address: SocketAddrV4, first: std::io::Result<TcpListe
 
 /// Returns the address at which Pods reach the API server. A loopback or IPv6 server is not
 /// directly reachable, so in that case a relay listener is returned too.
-fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
+fn api_for_pods(
+    cluster: &ClusterNetwork,
+    pods: PodNetwork,
+) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
     match cluster.api.ip() {
-        IpAddr::V4(address) if address.is_unspecified() => Ok((SocketAddrV4::new(pods.gateway, cluster.api.port()), None)),
-        IpAddr::V4(address) if !address.is_loopback() => Ok((SocketAddrV4::new(address, cluster.api.port()), None)),
+        IpAddr::V4(address) if address.is_unspecified() => {
+            Ok((SocketAddrV4::new(pods.gateway, cluster.api.port()), None))
+        }
+        IpAddr::V4(address) if !address.is_loopback() => {
+            Ok((SocketAddrV4::new(address, cluster.api.port()), None))
+        }
         _ => {
-            let describe = |error: std::io::Error| format!("failed to listen on {}: {error}", pods.gateway);
+            let describe =
+                |error: std::io::Error| format!("failed to listen on {}: {error}", pods.gateway);
             let listener = bridge_netns::listen((pods.gateway, 0).into()).map_err(describe)?;
-            Ok((SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(describe)?.port()), Some(listener)))
+            Ok((
+                SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(describe)?.port()),
+                Some(listener),
+            ))
         }
     }
 }
@@ -342,12 +451,18 @@ mod tests {
 
     #[tokio::test]
     async fn informers_that_have_not_synced_are_reported() {
-        let server: axum::Router = axum::Router::new().fallback(async || r#"{"metadata": {}, "items": []}"#);
+        let server: axum::Router =
+            axum::Router::new().fallback(async || r#"{"metadata": {}, "items": []}"#);
         let api = piecework_client::Api::<Pod>::all(kube::Client::new(server, "default"));
         let (informer, pods) = piecework_client::informer::Informer::new(api, Default::default());
-        let runtime = Arc::new(piecework_scripted_runtime::ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH));
-        let cluster = ClusterNetwork { api: "127.0.0.1:1".parse().unwrap(), service_range: "10.96.0.0/16".parse().unwrap() };
-        let network = Network::new(runtime, "n".into(), Some(cluster), pods.clone(), Arc::default());
+        let runtime =
+            Arc::new(piecework_scripted_runtime::ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH));
+        let cluster = ClusterNetwork {
+            api: "127.0.0.1:1".parse().unwrap(),
+            service_range: "10.96.0.0/16".parse().unwrap(),
+        };
+        let network =
+            Network::new(runtime, "n".into(), Some(cluster), pods.clone(), Arc::default());
         assert!(network.check_synced().unwrap().contains("its Pods"));
         tokio::spawn(informer.run());
         pods.synced().await;
@@ -359,7 +474,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn binds_port_once_it_is_released() {
         let earlier = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = SocketAddrV4::new([127, 0, 0, 1].into(), earlier.local_addr().unwrap().port());
+        let address =
+            SocketAddrV4::new([127, 0, 0, 1].into(), earlier.local_addr().unwrap().port());
         let first = TcpListener::bind(address).await;
         assert!(first.is_err());
         drop(earlier);

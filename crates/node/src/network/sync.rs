@@ -4,25 +4,29 @@
 //! Rules are updated at most once per `FORWARDING_INTERVAL`. Kinds that the server does not serve
 //! are not watched.
 
-use std::convert::Infallible;
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::{
+    core::v1::{Node, Pod, Service},
+    discovery::v1::EndpointSlice,
+};
 use kube::api::ListParams;
-use piecework_client::Api;
-use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::error_log::RecentErrors;
-use piecework_client::informer::{Cache, Informer};
+use piecework_client::{
+    Api,
+    backoff::{Backoff, RetryLimits},
+    error_log::RecentErrors,
+    informer::{Cache, Informer},
+};
 use piecework_runtime::Error;
-use tokio::sync::Notify;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::{
+    sync::Notify,
+    time::{MissedTickBehavior, interval, sleep},
+};
 
-use super::services::join;
-use super::state::Network;
-use super::{health, host_pods, routes};
-use crate::limits::{FORWARDING_CHECK_INTERVAL, FORWARDING_INTERVAL, FORWARDING_RETRY_CAP, NODE_RETRY_CAP};
+use super::{health, host_pods, routes, services::join, state::Network};
+use crate::limits::{
+    FORWARDING_CHECK_INTERVAL, FORWARDING_INTERVAL, FORWARDING_RETRY_CAP, NODE_RETRY_CAP,
+};
 
 /// Returns a `Notify` that fires when a Pod with a host port or `hostNetwork` changes.
 pub fn watch_host_ports(informer: &mut Informer<Pod>) -> Arc<Notify> {
@@ -39,7 +43,13 @@ pub fn watch_host_ports(informer: &mut Informer<Pod>) -> Arc<Notify> {
 fn has_host_port(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    containers.any(|container| container.ports.iter().flatten().any(|port| port.host_port.is_some_and(|number| number != 0)))
+    containers.any(|container| {
+        container
+            .ports
+            .iter()
+            .flatten()
+            .any(|port| port.host_port.is_some_and(|number| number != 0))
+    })
 }
 
 /// This node's identity in a multi-node cluster.
@@ -61,7 +71,12 @@ pub async fn run(network: &Network, client: kube::Client, local: Option<LocalNod
 }
 
 /// Maintains the routes to Pods on other nodes.
-async fn sync_nodes(network: &Network, client: kube::Client, changed: Arc<Notify>, local: Option<LocalNode>) -> Infallible {
+async fn sync_nodes(
+    network: &Network,
+    client: kube::Client,
+    changed: Arc<Notify>,
+    local: Option<LocalNode>,
+) -> Infallible {
     let Some(local) = local else {
         let _ = network.routes_synced.set(());
         return std::future::pending().await;
@@ -76,7 +91,8 @@ async fn sync_nodes(network: &Network, client: kube::Client, changed: Arc<Notify
         let error_log = RecentErrors::default();
         loop {
             let nodes = all.list();
-            let routes = routes::compute(&nodes, &local.name, local.address, network.cluster.as_ref());
+            let routes =
+                routes::compute(&nodes, &local.name, local.address, network.cluster.as_ref());
             let differs = network.routes.send_if_modified(|current| {
                 let differs = current.as_ref() != Some(&routes);
                 *current = Some(routes);
@@ -105,17 +121,32 @@ async fn sync_nodes(network: &Network, client: kube::Client, changed: Arc<Notify
 }
 
 /// Restores `spec.podCIDR` on a Node that was deleted and registered again.
-async fn restore_pod_cidr(network: &Network, client: &kube::Client, nodes: &[Arc<Node>], node_name: &str) -> Result<(), String> {
-    let node = nodes.iter().find(|node| node.metadata.name.as_deref() == Some(node_name) && routes::pod_cidr(node).is_none());
+async fn restore_pod_cidr(
+    network: &Network,
+    client: &kube::Client,
+    nodes: &[Arc<Node>],
+    node_name: &str,
+) -> Result<(), String> {
+    let node = nodes.iter().find(|node| {
+        node.metadata.name.as_deref() == Some(node_name) && routes::pod_cidr(node).is_none()
+    });
     match (node, &network.cluster, network.range()) {
         // Keep the CIDR that running Pods use.
-        (Some(_), Some(cluster), Some(range)) => routes::publish_pod_cidr(client, &*network.runtime, cluster, node_name, range).await,
-        (Some(node), Some(cluster), None) => routes::assign_pod_cidr(client, &*network.runtime, cluster, node).await,
+        (Some(_), Some(cluster), Some(range)) => {
+            routes::publish_pod_cidr(client, &*network.runtime, cluster, node_name, range).await
+        }
+        (Some(node), Some(cluster), None) => {
+            routes::assign_pod_cidr(client, &*network.runtime, cluster, node).await
+        }
         _ => Ok(()),
     }
 }
 
-async fn sync_services(network: &Network, client: kube::Client, changed: Arc<Notify>) -> Infallible {
+async fn sync_services(
+    network: &Network,
+    client: kube::Client,
+    changed: Arc<Notify>,
+) -> Infallible {
     if network.cluster.is_none() {
         return std::future::pending().await;
     }
@@ -124,8 +155,10 @@ async fn sync_services(network: &Network, client: kube::Client, changed: Arc<Not
         let _ = network.services_synced.set(());
         return apply_changes(network, &changed, || {}).await;
     }
-    let (mut services, all_services) = Informer::new(Api::<Service>::all(client.clone()), ListParams::default());
-    let (mut slices, all_slices) = Informer::new(Api::<EndpointSlice>::all(client), ListParams::default());
+    let (mut services, all_services) =
+        Informer::new(Api::<Service>::all(client.clone()), ListParams::default());
+    let (mut slices, all_slices) =
+        Informer::new(Api::<EndpointSlice>::all(client), ListParams::default());
     let notify = Arc::clone(&changed);
     services.add_handler(move |_| notify.notify_one());
     let notify = Arc::clone(&changed);
@@ -160,7 +193,8 @@ fn publish(network: &Network, services: &Cache<Service>, slices: &Cache<Endpoint
 }
 
 async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) -> Infallible {
-    let mut backoff = Backoff::new(RetryLimits { base: FORWARDING_INTERVAL, cap: FORWARDING_RETRY_CAP });
+    let mut backoff =
+        Backoff::new(RetryLimits { base: FORWARDING_INTERVAL, cap: FORWARDING_RETRY_CAP });
     let mut checks = interval(FORWARDING_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -168,7 +202,9 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
             biased;
             _ = checks.tick() => {
                 // A missing `nft` was already reported when the rules were first applied.
-                if let Err(error @ (Error::Failed(_) | Error::Io { .. })) = network.restore().await {
+                if let Err(
+                    error @ (Error::Failed(_) | Error::Io { .. })
+                ) = network.restore().await {
                     tracing::warn!(%error, "failed to restore Pod network rules and routes");
                 }
                 continue;
@@ -193,7 +229,10 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
 
 /// Returns `true` if the server serves Services and EndpointSlices, or if discovery fails.
 async fn supports_services(client: &kube::Client) -> bool {
-    let services = client.list_core_api_resources("v1").await.map(|list| list.resources.iter().any(|resource| resource.name == "services"));
+    let services = client
+        .list_core_api_resources("v1")
+        .await
+        .map(|list| list.resources.iter().any(|resource| resource.name == "services"));
     let slices = client.list_api_group_resources("discovery.k8s.io/v1").await;
     let slices = match slices {
         Err(kube::Error::Api(status)) if status.code == 404 => false,

@@ -3,30 +3,37 @@
 //! Failed writes are retried indefinitely. An unchanged status is written once per
 //! `NODE_STATUS_PERIOD`. Labels are set only at registration, so that later edits are preserved.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Node;
 use kube::api::PostParams;
-use piecework_client::Api;
-use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::clock::Clock;
-use piecework_client::error_log::format_api_error;
-use piecework_client::patch::{Patch, is_already_exists, is_not_found, patch, patch_status};
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
-
-use super::lease;
-use super::node::{self, NodeInfo};
-use crate::Error;
-use crate::host_shutdown::HostShutdown;
-use crate::images::Images;
-use crate::limits::{
-    LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, NODE_WRITE_TIMEOUT, RUNTIME_RESPONSE_TIMEOUT,
-    SHUTDOWN_REPORT_TIMEOUT,
+use piecework_client::{
+    Api,
+    backoff::{Backoff, RetryLimits},
+    clock::Clock,
+    error_log::format_api_error,
+    patch::{Patch, is_already_exists, is_not_found, patch, patch_status},
 };
-use crate::pressure::state::Pressures;
-use crate::registration::COMPONENT;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+use super::{
+    lease,
+    node::{self, NodeInfo},
+};
+use crate::{
+    Error,
+    host_shutdown::HostShutdown,
+    images::Images,
+    limits::{
+        LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, NODE_WRITE_TIMEOUT,
+        RUNTIME_RESPONSE_TIMEOUT, SHUTDOWN_REPORT_TIMEOUT,
+    },
+    pressure::state::Pressures,
+    registration::COMPONENT,
+};
 
 /// The kubelet's message in the Ready condition during a graceful node shutdown.
 const SHUTTING_DOWN: &str = "node is shutting down";
@@ -54,7 +61,10 @@ impl Heartbeat {
             match self.write_node(true).await {
                 Ok(node) => return node,
                 Err(error) => {
-                    tracing::warn!("failed to register the Node; retrying: {}", format_api_error(&error));
+                    tracing::warn!(
+                        "failed to register the Node; retrying: {}",
+                        format_api_error(&error)
+                    );
                     tokio::time::sleep(backoff.fail()).await;
                 }
             }
@@ -71,12 +81,20 @@ impl Heartbeat {
         let mut backoff = Backoff::new(RetryLimits { base: NODE_RETRY_BASE, cap: NODE_RETRY_CAP });
         // Assume that no pressure was reported at registration.
         let (mut last_write, mut reported) = (Instant::now(), Pressures::new());
-        let period = Duration::from_secs(self.lease_seconds.max(1).unsigned_abs().into()) / LEASE_RENEWALS;
+        let period =
+            Duration::from_secs(self.lease_seconds.max(1).unsigned_abs().into()) / LEASE_RENEWALS;
         let mut pressures = self.pressures.clone();
         let mut readiness = self.not_ready_reason.clone();
         loop {
             let shutting_down = self.host_shutdown.has_begun();
-            let renewed = lease::renew(&self.client, &self.node_info.name, &uid, self.lease_seconds, self.clock.now()).await;
+            let renewed = lease::renew(
+                &self.client,
+                &self.node_info.name,
+                &uid,
+                self.lease_seconds,
+                self.clock.now(),
+            )
+            .await;
             let current_pressures = self.pressures.borrow().clone();
             let current = self.nodes().get(&self.node_info.name).await;
             if current.as_ref().is_ok_and(|current| self.node_info.is_owned_by_other(current)) {
@@ -89,15 +107,29 @@ impl Heartbeat {
                 |current| {
                     // If the Node was replaced, a Lease owned by the old UID gets garbage
                     // collected.
-                    uid_of(&current) != uid || is_outdated(&current, self.not_ready_message().as_deref())
+                    uid_of(&current) != uid
+                        || is_outdated(&current, self.not_ready_message().as_deref())
                 },
             );
-            let mut outcome = renewed.map_err(|error| format!("failed to renew the node Lease; retrying: {}", format_api_error(&error)));
-            if current_pressures != reported || last_write.elapsed() >= NODE_STATUS_PERIOD || is_stale {
+            let mut outcome = renewed.map_err(|error| {
+                format!("failed to renew the node Lease; retrying: {}", format_api_error(&error))
+            });
+            if current_pressures != reported
+                || last_write.elapsed() >= NODE_STATUS_PERIOD
+                || is_stale
+            {
                 // Only one attempt per iteration, so that the Lease does not expire meanwhile.
                 match timeout(NODE_WRITE_TIMEOUT, self.write_node(false)).await {
-                    Ok(Ok(new)) => (uid, last_write, reported) = (uid_of(&new).to_owned(), Instant::now(), current_pressures),
-                    Ok(Err(error)) => outcome = Err(format!("failed to update the Node; retrying: {}", format_api_error(&error))),
+                    Ok(Ok(new)) => {
+                        (uid, last_write, reported) =
+                            (uid_of(&new).to_owned(), Instant::now(), current_pressures)
+                    }
+                    Ok(Err(error)) => {
+                        outcome = Err(format!(
+                            "failed to update the Node; retrying: {}",
+                            format_api_error(&error)
+                        ))
+                    }
                     Err(_) => outcome = Err("timed out updating the Node; retrying".into()),
                 }
             }
@@ -107,9 +139,13 @@ impl Heartbeat {
                     tokio::select! {
                         biased;
                         // Wake up only on a real change. `false` means that the sender is gone.
-                        true = async { pressures.wait_for(|now| *now != reported).await.is_ok() } => {}
+                        true = async {
+                            pressures.wait_for(|now| *now != reported).await.is_ok()
+                        } => {}
                         _ = self.host_shutdown.wait(), if !shutting_down => {}
-                        true = async { readiness.wait_for(|now| *now != not_ready_reason).await.is_ok() } => {}
+                        true = async {
+                            readiness.wait_for(|now| *now != not_ready_reason).await.is_ok()
+                        } => {}
                         () = tokio::time::sleep(period) => {}
                     }
                 }
@@ -124,9 +160,23 @@ impl Heartbeat {
     /// Marks the Node NotReady so that no more Pods are scheduled to it. Makes one attempt, since
     /// the server may be stopping too.
     pub async fn mark_not_ready(&self, node: &Node) {
-        let message = if self.host_shutdown.has_begun() { SHUTTING_DOWN } else { "the node agent has stopped" };
-        let document = Patch::Strategic(self.node_info.status_patch(node, Some(message), &self.pressures.borrow(), self.clock.now()));
-        match timeout(SHUTDOWN_REPORT_TIMEOUT, patch_status(&self.nodes(), &self.node_info.name, COMPONENT, &document)).await {
+        let message = if self.host_shutdown.has_begun() {
+            SHUTTING_DOWN
+        } else {
+            "the node agent has stopped"
+        };
+        let document = Patch::Strategic(self.node_info.status_patch(
+            node,
+            Some(message),
+            &self.pressures.borrow(),
+            self.clock.now(),
+        ));
+        match timeout(
+            SHUTDOWN_REPORT_TIMEOUT,
+            patch_status(&self.nodes(), &self.node_info.name, COMPONENT, &document),
+        )
+        .await
+        {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!(%error, "failed to mark the Node as not ready"),
             Err(_) => tracing::debug!("timed out marking the Node as not ready"),
@@ -139,7 +189,9 @@ impl Heartbeat {
         let nodes = self.nodes();
         let name = &self.node_info.name;
         let found = match is_initial {
-            true => patch(&nodes, name, COMPONENT, &Patch::Merge(self.node_info.metadata_patch())).await,
+            true => {
+                patch(&nodes, name, COMPONENT, &Patch::Merge(self.node_info.metadata_patch())).await
+            }
             false => nodes.get(name).await,
         };
         let node = match found {
@@ -165,11 +217,20 @@ impl Heartbeat {
     }
 
     fn build_status_patch(&self, current: &Node) -> serde_json::Value {
-        self.node_info.status_patch(current, self.not_ready_message().as_deref(), &self.pressures.borrow(), self.clock.now())
+        self.node_info.status_patch(
+            current,
+            self.not_ready_message().as_deref(),
+            &self.pressures.borrow(),
+            self.clock.now(),
+        )
     }
 
     fn not_ready_message(&self) -> Option<String> {
-        if self.host_shutdown.has_begun() { Some(SHUTTING_DOWN.to_owned()) } else { self.not_ready_reason.borrow().clone() }
+        if self.host_shutdown.has_begun() {
+            Some(SHUTTING_DOWN.to_owned())
+        } else {
+            self.not_ready_reason.borrow().clone()
+        }
     }
 
     fn nodes(&self) -> Api<Node> {
@@ -185,9 +246,13 @@ fn uid_of(node: &Node) -> &str {
 /// extended resources have changed.
 fn is_outdated(node: &Node, not_ready_reason: Option<&str>) -> bool {
     let ready = if not_ready_reason.is_none() { "True" } else { "False" };
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let current = conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == ready);
-    current.is_none_or(|condition| not_ready_reason.is_some() && condition.message.as_deref() != not_ready_reason) || node::has_new_resources(node)
+    let conditions =
+        node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let current =
+        conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == ready);
+    current.is_none_or(|condition| {
+        not_ready_reason.is_some() && condition.message.as_deref() != not_ready_reason
+    }) || node::has_new_resources(node)
 }
 
 #[cfg(test)]
@@ -195,20 +260,26 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-    use axum::Router;
-    use axum::extract::Request;
-    use axum::http::{Method, StatusCode};
+    use axum::{
+        Router,
+        extract::Request,
+        http::{Method, StatusCode},
+    };
     use piecework_client::clock::SystemClock;
     use piecework_images::ImageStore;
     use serde_json::json;
 
     use super::*;
-    use crate::limits::PRESSURE_PERIOD;
-    use crate::node_status::node::tests::node_info;
-    use crate::pressure::signal::Pressure;
+    use crate::{
+        limits::PRESSURE_PERIOD, node_status::node::tests::node_info, pressure::signal::Pressure,
+    };
 
     /// Runs a heartbeat until `checks` completes.
-    async fn run_heartbeat<T>(server: Router, pressures: watch::Receiver<Pressures>, checks: impl Future<Output = T>) -> Result<T, Error> {
+    async fn run_heartbeat<T>(
+        server: Router,
+        pressures: watch::Receiver<Pressures>,
+        checks: impl Future<Output = T>,
+    ) -> Result<T, Error> {
         let directory = tempfile::tempdir().unwrap();
         let heartbeat = Heartbeat {
             client: kube::Client::new(server, "default"),
@@ -230,7 +301,11 @@ mod tests {
 
     /// Returns a Ready Node as JSON.
     fn ready_node() -> String {
-        json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}).to_string()
+        json!({
+            "metadata": {"name": "n"},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+        })
+        .to_string()
     }
 
     #[tokio::test(start_paused = true)]
@@ -239,7 +314,8 @@ mod tests {
         let counter = Arc::clone(&writes);
         // A label patch would count as a separate request.
         let server: Router = Router::new().fallback(move |request: Request| {
-            let is_node_request = request.method() == Method::PATCH && request.uri().path().contains("/nodes/");
+            let is_node_request =
+                request.method() == Method::PATCH && request.uri().path().contains("/nodes/");
             counter.fetch_add(usize::from(is_node_request), Ordering::Relaxed);
             async { ready_node() }
         });
@@ -260,10 +336,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stops_when_another_agent_owns_node() {
-        let server: Router =
-            Router::new().fallback(async || NodeInfo { identity: "clone".into(), ..node_info() }.node().to_string());
+        let server: Router = Router::new().fallback(async || {
+            NodeInfo { identity: "clone".into(), ..node_info() }.node().to_string()
+        });
         let (_pressure_tx, pressures) = watch::channel(Pressures::new());
-        let result = run_heartbeat(server, pressures, tokio::time::sleep(Duration::from_secs(15))).await;
+        let result =
+            run_heartbeat(server, pressures, tokio::time::sleep(Duration::from_secs(15))).await;
         assert!(matches!(result, Err(Error::Superseded(_))), "{result:?}");
     }
 
@@ -278,7 +356,15 @@ mod tests {
             }
             let found = !is_node_request || created.load(Ordering::Relaxed);
             async move {
-                let gone = || json!({"status": "Failure", "message": "gone", "reason": "NotFound", "code": 404}).to_string();
+                let gone = || {
+                    json!({
+                        "status": "Failure",
+                        "message": "gone",
+                        "reason": "NotFound",
+                        "code": 404,
+                    })
+                    .to_string()
+                };
                 if found { (StatusCode::OK, ready_node()) } else { (StatusCode::NOT_FOUND, gone()) }
             }
         });
@@ -291,12 +377,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_is_created_with_its_ready_condition() {
         let (sender, mut created) = tokio::sync::mpsc::unbounded_channel();
-        let create = move |axum::Json(node): axum::Json<Node>| async move { sender.send(node).unwrap() };
-        let not_found = json!({"status": "Failure", "message": "gone", "reason": "NotFound", "code": 404}).to_string();
-        let server: Router = Router::new().route("/api/v1/nodes", axum::routing::post(create)).fallback((StatusCode::NOT_FOUND, not_found));
+        let create =
+            move |axum::Json(node): axum::Json<Node>| async move { sender.send(node).unwrap() };
+        let not_found =
+            json!({"status": "Failure", "message": "gone", "reason": "NotFound", "code": 404})
+                .to_string();
+        let server: Router = Router::new()
+            .route("/api/v1/nodes", axum::routing::post(create))
+            .fallback((StatusCode::NOT_FOUND, not_found));
         let (_pressure_tx, pressures) = watch::channel(Pressures::new());
-        let node = run_heartbeat(server, pressures, timeout(Duration::from_secs(60), created.recv())).await.unwrap().unwrap().unwrap();
-        assert!(node.status.unwrap().conditions.unwrap().iter().any(|condition| condition.type_ == "Ready"));
+        let node =
+            run_heartbeat(server, pressures, timeout(Duration::from_secs(60), created.recv()))
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap();
+        assert!(
+            node.status
+                .unwrap()
+                .conditions
+                .unwrap()
+                .iter()
+                .any(|condition| condition.type_ == "Ready")
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -304,12 +407,19 @@ mod tests {
         let renewals = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&renewals);
         let server: Router = Router::new().fallback(move |request: Request| {
-            counter.fetch_add(usize::from(request.uri().path().contains("/leases") && request.method() != Method::GET), Ordering::Relaxed);
+            counter.fetch_add(
+                usize::from(
+                    request.uri().path().contains("/leases") && request.method() != Method::GET,
+                ),
+                Ordering::Relaxed,
+            );
             let hangs = request.uri().path().ends_with("/status");
             async move { if hangs { std::future::pending().await } else { ready_node() } }
         });
         let (_pressure_tx, pressures) = watch::channel(Pressures::from([Pressure::Disk]));
-        run_heartbeat(server, pressures, tokio::time::sleep(Duration::from_secs(100))).await.unwrap();
+        run_heartbeat(server, pressures, tokio::time::sleep(Duration::from_secs(100)))
+            .await
+            .unwrap();
         assert!(renewals.load(Ordering::Relaxed) >= 5);
     }
 }

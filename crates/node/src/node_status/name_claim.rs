@@ -5,18 +5,24 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::{
+    coordination::v1::{Lease, LeaseSpec},
+    core::v1::Node,
+};
 use piecework_api::node_lease::NAMESPACE;
-use piecework_client::Api;
-use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::error_log::format_api_error;
-use piecework_client::patch::is_transient;
+use piecework_client::{
+    Api,
+    backoff::{Backoff, RetryLimits},
+    error_log::format_api_error,
+    patch::is_transient,
+};
 use tokio::time::{Instant, sleep};
 
 use super::node::NodeInfo;
-use crate::host::info::HostInfo;
-use crate::limits::{LEASE_SECONDS, NODE_RETRY_BASE, NODE_RETRY_CAP};
+use crate::{
+    host::info::HostInfo,
+    limits::{LEASE_SECONDS, NODE_RETRY_BASE, NODE_RETRY_CAP},
+};
 
 /// Builds the agent's identity from `data_id` (`Registration::identity`) and the system UUID, so
 /// that a cloned disk yields a different identity.
@@ -36,14 +42,18 @@ pub async fn wait(client: &kube::Client, node_info: &NodeInfo) {
     loop {
         match get_conflicting_lease(client, node_info).await {
             Ok(Some(lease)) => {
-                let seconds = lease.lease_duration_seconds.unwrap_or(LEASE_SECONDS).max(0).unsigned_abs();
-                let since = seen.filter(|(previous, _)| *previous == lease).map_or_else(Instant::now, |(_, since)| since);
+                let seconds =
+                    lease.lease_duration_seconds.unwrap_or(LEASE_SECONDS).max(0).unsigned_abs();
+                let since = seen
+                    .filter(|(previous, _)| *previous == lease)
+                    .map_or_else(Instant::now, |(_, since)| since);
                 let remaining = Duration::from_secs(seconds.into()).saturating_sub(since.elapsed());
                 if remaining.is_zero() {
                     return;
                 }
                 tracing::warn!(
-                    "another agent is node {name}: choose another name with --node-name. If that was this host with a different data directory, startup continues within {} s",
+                    "another agent is node {name}: choose another name with --node-name. If that \
+                     was this host with a different data directory, startup continues within {} s",
                     remaining.as_secs()
                 );
                 seen = Some((lease, since));
@@ -51,7 +61,10 @@ pub async fn wait(client: &kube::Client, node_info: &NodeInfo) {
                 sleep(remaining.min(NODE_RETRY_CAP)).await;
             }
             Err(error) if is_transient(&error) => {
-                tracing::warn!("failed to check whether another agent is node {name}; retrying: {}", format_api_error(&error));
+                tracing::warn!(
+                    "failed to check whether another agent is node {name}; retrying: {}",
+                    format_api_error(&error)
+                );
                 seen = None;
                 sleep(backoff.fail()).await;
             }
@@ -61,20 +74,22 @@ pub async fn wait(client: &kube::Client, node_info: &NodeInfo) {
 }
 
 /// Returns the Lease if another agent has registered under this name.
-async fn get_conflicting_lease(client: &kube::Client, node_info: &NodeInfo) -> Result<Option<LeaseSpec>, kube::Error> {
+async fn get_conflicting_lease(
+    client: &kube::Client,
+    node_info: &NodeInfo,
+) -> Result<Option<LeaseSpec>, kube::Error> {
     let node = Api::<Node>::all(client.clone()).get_opt(&node_info.name).await?;
     if !node.is_some_and(|node| node_info.is_owned_by_other(&node)) {
         return Ok(None);
     }
-    let lease = Api::<Lease>::namespaced(client.clone(), NAMESPACE).get_opt(&node_info.name).await?;
+    let lease =
+        Api::<Lease>::namespaced(client.clone(), NAMESPACE).get_opt(&node_info.name).await?;
     Ok(lease.and_then(|lease| lease.spec))
 }
 
 #[cfg(test)]
 mod tests {
-    use axum::Router;
-    use axum::extract::Request;
-    use axum::http::StatusCode;
+    use axum::{Router, extract::Request, http::StatusCode};
     use serde_json::json;
 
     use super::*;
@@ -89,9 +104,16 @@ mod tests {
     async fn seconds_to_claim(renewals: fn(u64) -> Option<u64>) -> u64 {
         let start = Instant::now();
         let server: Router = Router::new().fallback(move |request: Request| async move {
-            let Some(renewals) = renewals(start.elapsed().as_secs()) else { return (StatusCode::SERVICE_UNAVAILABLE, String::new()) };
+            let Some(renewals) = renewals(start.elapsed().as_secs()) else {
+                return (StatusCode::SERVICE_UNAVAILABLE, String::new());
+            };
             // The other agent's clock is years behind.
-            let lease = json!({"spec": {"leaseDurationSeconds": 40, "renewTime": format!("2020-01-01T00:00:{renewals:02}.000000Z")}});
+            let lease = json!({
+                "spec": {
+                    "leaseDurationSeconds": 40,
+                    "renewTime": format!("2020-01-01T00:00:{renewals:02}.000000Z"),
+                },
+            });
             let is_lease_request = request.uri().path().contains("/leases/");
             let object = if is_lease_request { lease } else { with_identity("other").node() };
             (StatusCode::OK, object.to_string())
@@ -117,7 +139,9 @@ mod tests {
 
     #[test]
     fn cloned_disk_has_different_identity() {
-        let identity_on = |uuid: &str| identity("data", &HostInfo { system_uuid: uuid.into(), ..HostInfo::default() });
+        let identity_on = |uuid: &str| {
+            identity("data", &HostInfo { system_uuid: uuid.into(), ..HostInfo::default() })
+        };
         assert!(identity_on("a") == identity_on("a") && identity_on("a") != identity_on("b"));
         assert_eq!(identity("", &HostInfo::default()), "", "an empty identity disables the check");
     }

@@ -1,19 +1,21 @@
 //! Builds the Node object and its patches (spec/api.md 9).
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Taint};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use piecework_api::time::whole_seconds;
-use piecework_api::version::GIT_VERSION;
+use k8s_openapi::{
+    api::core::v1::{Node, Taint},
+    apimachinery::pkg::api::resource::Quantity,
+};
+use piecework_api::{time::whole_seconds, version::GIT_VERSION};
 use piecework_images::Image;
 use serde_json::{Value, json};
 
-use crate::host::info::HostInfo;
-use crate::limits::{MAX_REPORTED_IMAGE_NAMES, MAX_REPORTED_IMAGES};
-use crate::pressure::{signal::Pressure, state::Pressures};
+use crate::{
+    host::info::HostInfo,
+    limits::{MAX_REPORTED_IMAGE_NAMES, MAX_REPORTED_IMAGES},
+    pressure::{signal::Pressure, state::Pressures},
+};
 
 /// The static information that the agent publishes on its Node.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,20 +41,48 @@ pub struct NodeInfo {
 const IDENTITY_ANNOTATION: &str = "piecework.dev/agent";
 
 /// Returns (type, status, reason, message) for each condition, in upstream's order.
-fn condition_values<'a>(not_ready_reason: Option<&'a str>, pressures: &Pressures) -> [(&'static str, &'static str, &'static str, &'a str); 4] {
+fn condition_values<'a>(
+    not_ready_reason: Option<&'a str>,
+    pressures: &Pressures,
+) -> [(&'static str, &'static str, &'static str, &'a str); 4] {
     let is_under = |pressure| pressures.contains(&pressure);
     [
         match is_under(Pressure::Memory) {
-            true => ("MemoryPressure", "True", "KubeletHasInsufficientMemory", "kubelet has insufficient memory available"),
-            false => ("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
+            true => (
+                "MemoryPressure",
+                "True",
+                "KubeletHasInsufficientMemory",
+                "kubelet has insufficient memory available",
+            ),
+            false => (
+                "MemoryPressure",
+                "False",
+                "KubeletHasSufficientMemory",
+                "kubelet has sufficient memory available",
+            ),
         },
         match is_under(Pressure::Disk) {
             true => ("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure"),
-            false => ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
+            false => (
+                "DiskPressure",
+                "False",
+                "KubeletHasNoDiskPressure",
+                "kubelet has no disk pressure",
+            ),
         },
         match is_under(Pressure::Pid) {
-            true => ("PIDPressure", "True", "KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
-            false => ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
+            true => (
+                "PIDPressure",
+                "True",
+                "KubeletHasInsufficientPID",
+                "kubelet has insufficient PID available",
+            ),
+            false => (
+                "PIDPressure",
+                "False",
+                "KubeletHasSufficientPID",
+                "kubelet has sufficient PID available",
+            ),
         },
         match not_ready_reason {
             None => ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
@@ -64,7 +94,12 @@ fn condition_values<'a>(not_ready_reason: Option<&'a str>, pressures: &Pressures
 impl NodeInfo {
     /// Builds the Node to create.
     pub fn node(&self) -> Value {
-        json!({"apiVersion": "v1", "kind": "Node", "metadata": self.metadata(), "spec": {"taints": self.taints}})
+        json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": self.metadata(),
+            "spec": {"taints": self.taints},
+        })
     }
 
     /// Builds a metadata patch for an existing Node, preserving other labels and all taints.
@@ -74,7 +109,11 @@ impl NodeInfo {
 
     /// Returns `true` if another agent has registered `node`.
     pub fn is_owned_by_other(&self, node: &Node) -> bool {
-        let owner = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(IDENTITY_ANNOTATION));
+        let owner = node
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|annotations| annotations.get(IDENTITY_ANNOTATION));
         !self.identity.is_empty() && owner.is_some_and(|owner| *owner != self.identity)
     }
 
@@ -102,7 +141,13 @@ impl NodeInfo {
     }
 
     /// Builds the strategic merge patch for `nodes/status`.
-    pub fn status_patch(&self, current: &Node, not_ready_reason: Option<&str>, pressures: &Pressures, now: Timestamp) -> Value {
+    pub fn status_patch(
+        &self,
+        current: &Node,
+        not_ready_reason: Option<&str>,
+        pressures: &Pressures,
+        now: Timestamp,
+    ) -> Value {
         let resources = json!({
             "cpu": self.host.cpus.to_string(),
             "memory": format!("{}Ki", self.host.memory_bytes / 1024),
@@ -113,25 +158,30 @@ impl NodeInfo {
         for (name, amount) in extended_changes(current) {
             allocatable[name] = amount;
         }
-        json!({"status": {
-            "capacity": resources,
-            "allocatable": allocatable,
-            "addresses": [{"type": "InternalIP", "address": self.address}, {"type": "Hostname", "address": self.name}],
-            "daemonEndpoints": {"kubeletEndpoint": {"Port": self.port}},
-            "nodeInfo": {
-                "architecture": self.host.architecture,
-                "bootID": self.host.boot_id,
-                "containerRuntimeVersion": self.runtime,
-                "kernelVersion": self.host.kernel,
-                "kubeProxyVersion": "",
-                "kubeletVersion": GIT_VERSION,
-                "machineID": self.host.machine_id,
-                "operatingSystem": "linux",
-                "osImage": self.host.os_image,
-                "systemUUID": self.host.system_uuid,
+        json!({
+            "status": {
+                "capacity": resources,
+                "allocatable": allocatable,
+                "addresses": [
+                    {"type": "InternalIP", "address": self.address},
+                    {"type": "Hostname", "address": self.name}
+                ],
+                "daemonEndpoints": {"kubeletEndpoint": {"Port": self.port}},
+                "nodeInfo": {
+                    "architecture": self.host.architecture,
+                    "bootID": self.host.boot_id,
+                    "containerRuntimeVersion": self.runtime,
+                    "kernelVersion": self.host.kernel,
+                    "kubeProxyVersion": "",
+                    "kubeletVersion": GIT_VERSION,
+                    "machineID": self.host.machine_id,
+                    "operatingSystem": "linux",
+                    "osImage": self.host.os_image,
+                    "systemUUID": self.host.system_uuid,
+                },
+                "conditions": conditions(current, not_ready_reason, pressures, now),
             },
-            "conditions": conditions(current, not_ready_reason, pressures, now),
-        }})
+        })
     }
 }
 
@@ -150,21 +200,41 @@ fn extended_changes(node: &Node) -> BTreeMap<String, Value> {
     };
     let capacity = extended(status.and_then(|status| status.capacity.as_ref()));
     let allocatable = extended(status.and_then(|status| status.allocatable.as_ref()));
-    let removed = allocatable.keys().filter(|name| !capacity.contains_key(*name)).map(|name| (name.clone(), Value::Null));
+    let removed = allocatable
+        .keys()
+        .filter(|name| !capacity.contains_key(*name))
+        .map(|name| (name.clone(), Value::Null));
     let new = capacity.iter().filter(|(name, amount)| allocatable.get(*name) != Some(*amount));
     removed.chain(new.map(|(name, amount)| (name.clone(), json!(amount)))).collect()
 }
 
 /// Builds `status.images` from the largest images.
 pub fn images(mut images: Vec<Image>) -> Value {
-    images.sort_by(|one, other| other.size_bytes.cmp(&one.size_bytes).then_with(|| one.id.cmp(&other.id)));
-    let reported = images.into_iter().filter(|image| !image.references.is_empty()).take(MAX_REPORTED_IMAGES);
-    let names = |image: &Image| -> Vec<String> { image.digests.iter().chain(&image.references).take(MAX_REPORTED_IMAGE_NAMES).cloned().collect() };
+    images.sort_by(|one, other| {
+        other.size_bytes.cmp(&one.size_bytes).then_with(|| one.id.cmp(&other.id))
+    });
+    let reported =
+        images.into_iter().filter(|image| !image.references.is_empty()).take(MAX_REPORTED_IMAGES);
+    let names = |image: &Image| -> Vec<String> {
+        image
+            .digests
+            .iter()
+            .chain(&image.references)
+            .take(MAX_REPORTED_IMAGE_NAMES)
+            .cloned()
+            .collect()
+    };
     reported.map(|image| json!({"names": names(&image), "sizeBytes": image.size_bytes})).collect()
 }
 
-fn conditions(current: &Node, not_ready_reason: Option<&str>, pressures: &Pressures, now: Timestamp) -> Vec<Value> {
-    let existing = current.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+fn conditions(
+    current: &Node,
+    not_ready_reason: Option<&str>,
+    pressures: &Pressures,
+    now: Timestamp,
+) -> Vec<Value> {
+    let existing =
+        current.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     condition_values(not_ready_reason, pressures)
         .into_iter()
         .map(|(type_, status, reason, message)| {
@@ -174,8 +244,12 @@ fn conditions(current: &Node, not_ready_reason: Option<&str>, pressures: &Pressu
                 .and_then(|condition| condition.last_transition_time.as_ref())
                 .map_or_else(|| whole_seconds(now), |time| time.0);
             json!({
-                "type": type_, "status": status, "reason": reason, "message": message,
-                "lastHeartbeatTime": whole_seconds(now).to_string(), "lastTransitionTime": transition.to_string(),
+                "type": type_,
+                "status": status,
+                "reason": reason,
+                "message": message,
+                "lastHeartbeatTime": whole_seconds(now).to_string(),
+                "lastTransitionTime": transition.to_string(),
             })
         })
         .collect()
@@ -187,7 +261,13 @@ pub(super) mod tests {
     use super::*;
 
     pub(crate) fn node_info() -> NodeInfo {
-        let host = HostInfo { cpus: 2, memory_bytes: 4096, storage_bytes: 8192, architecture: "amd64", ..HostInfo::default() };
+        let host = HostInfo {
+            cpus: 2,
+            memory_bytes: 4096,
+            storage_bytes: 8192,
+            architecture: "amd64",
+            ..HostInfo::default()
+        };
         NodeInfo {
             identity: "a".into(),
             name: "n".into(),
@@ -204,12 +284,21 @@ pub(super) mod tests {
     #[test]
     fn detects_node_owned_by_other_agent() {
         let node = |identity: &str| -> Node {
-            piecework_codec::from_value(NodeInfo { identity: identity.into(), ..node_info() }.node()).unwrap()
+            piecework_codec::from_value(
+                NodeInfo { identity: identity.into(), ..node_info() }.node(),
+            )
+            .unwrap()
         };
         let own = node_info();
         assert!(own.is_owned_by_other(&node("b")));
-        assert!(!own.is_owned_by_other(&node("a")) && !own.is_owned_by_other(&node("")), "same or missing identity");
-        assert!(!NodeInfo { identity: String::new(), ..node_info() }.is_owned_by_other(&node("b")), "an empty identity disables the check");
+        assert!(
+            !own.is_owned_by_other(&node("a")) && !own.is_owned_by_other(&node("")),
+            "same or missing identity"
+        );
+        assert!(
+            !NodeInfo { identity: String::new(), ..node_info() }.is_owned_by_other(&node("b")),
+            "an empty identity disables the check"
+        );
     }
 
     #[test]
@@ -219,13 +308,21 @@ pub(super) mod tests {
             (json!({"cpu": "2"}), json!({"cpu": "1"}), json!({})),
             (json!({"example.com/dongle": "4"}), json!({}), json!({"example.com/dongle": "4"})),
             (json!({"example.com/dongle": "4"}), json!({"example.com/dongle": "4"}), json!({})),
-            (json!({"example.com/dongle": "3"}), json!({"example.com/dongle": "4"}), json!({"example.com/dongle": "3"})),
+            (
+                json!({"example.com/dongle": "3"}),
+                json!({"example.com/dongle": "4"}),
+                json!({"example.com/dongle": "3"}),
+            ),
             (json!({}), json!({"example.com/dongle": "4"}), json!({"example.com/dongle": null})),
         ];
         for (capacity, allocatable, expected) in cases {
-            let node: Node = piecework_codec::from_value(json!({"status": {"capacity": capacity, "allocatable": allocatable}})).unwrap();
+            let node: Node = piecework_codec::from_value(
+                json!({"status": {"capacity": capacity, "allocatable": allocatable}}),
+            )
+            .unwrap();
             assert_eq!(has_new_resources(&node), expected != json!({}), "{capacity} {allocatable}");
-            let patch = node_info().status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
+            let patch =
+                node_info().status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
             let mut written = patch["status"]["allocatable"].clone();
             written.as_object_mut().unwrap().retain(|name, _| name.contains('/'));
             assert_eq!(written, expected, "{capacity} {allocatable}");
@@ -235,11 +332,22 @@ pub(super) mod tests {
     #[test]
     fn node_has_configured_taints_labels_and_address() {
         let taint = Taint { key: "k".into(), effect: "NoSchedule".into(), ..Taint::default() };
-        let node: Node = piecework_codec::from_value(NodeInfo { taints: vec![taint.clone()], ..node_info() }.node()).unwrap();
+        let node: Node = piecework_codec::from_value(
+            NodeInfo { taints: vec![taint.clone()], ..node_info() }.node(),
+        )
+        .unwrap();
         assert_eq!(node.spec.unwrap().taints, Some(vec![taint]));
         let labels = node.metadata.labels.unwrap();
-        assert_eq!((labels["disk"].as_str(), labels["kubernetes.io/hostname"].as_str()), ("ssd", "n"));
-        let status = node_info().status_patch(&Node::default(), None, &Pressures::new(), Timestamp::UNIX_EPOCH);
+        assert_eq!(
+            (labels["disk"].as_str(), labels["kubernetes.io/hostname"].as_str()),
+            ("ssd", "n")
+        );
+        let status = node_info().status_patch(
+            &Node::default(),
+            None,
+            &Pressures::new(),
+            Timestamp::UNIX_EPOCH,
+        );
         assert_eq!(status["status"]["addresses"][0]["address"], "10.0.0.7");
     }
 
@@ -251,17 +359,30 @@ pub(super) mod tests {
         let mut node = node_info().node();
         node["status"] = patch["status"].clone();
         let node: Node = piecework_codec::from_value(node).unwrap();
-        let again = node_info().status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
+        let again =
+            node_info().status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
         let ready = &again["status"]["conditions"][3];
         assert_eq!(ready["lastTransitionTime"], "2024-01-01T00:00:00Z");
         assert_eq!(ready["lastHeartbeatTime"], "2024-01-01T00:05:00Z");
         let disk = &again["status"]["conditions"][1];
-        assert_eq!((&disk["status"], &disk["reason"]), (&json!("True"), &json!("KubeletHasDiskPressure")));
+        assert_eq!(
+            (&disk["status"], &disk["reason"]),
+            (&json!("True"), &json!("KubeletHasDiskPressure"))
+        );
         assert_eq!(disk["lastTransitionTime"], "2024-01-01T00:05:00Z");
         let stopped = node_info().status_patch(&node, Some("stopped"), &Pressures::new(), later);
         assert_eq!(stopped["status"]["conditions"][3]["status"], "False");
-        assert_eq!(stopped["status"]["conditions"][3]["lastTransitionTime"], "2024-01-01T00:05:00Z");
-        assert_eq!(stopped["status"]["conditions"][0]["lastTransitionTime"], "2024-01-01T00:00:00Z");
-        assert_eq!(node.status.unwrap().daemon_endpoints.unwrap().kubelet_endpoint.unwrap().port, 4242);
+        assert_eq!(
+            stopped["status"]["conditions"][3]["lastTransitionTime"],
+            "2024-01-01T00:05:00Z"
+        );
+        assert_eq!(
+            stopped["status"]["conditions"][0]["lastTransitionTime"],
+            "2024-01-01T00:00:00Z"
+        );
+        assert_eq!(
+            node.status.unwrap().daemon_endpoints.unwrap().kubelet_endpoint.unwrap().port,
+            4242
+        );
     }
 }

@@ -5,21 +5,28 @@
 
 use std::convert::Infallible;
 
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
-use crate::limits::{RUNTIME_RESPONSE_TIMEOUT, RUNTIME_CHECK_PERIOD, RUNTIME_DOWN_AFTER};
+use crate::limits::{RUNTIME_CHECK_PERIOD, RUNTIME_DOWN_AFTER, RUNTIME_RESPONSE_TIMEOUT};
 
 /// Polls `check`, which returns the reason that Pods cannot run, and publishes persistent failures
 /// to `not_ready`.
-pub async fn watch<F: Future<Output = Option<String>>>(check: impl Fn() -> F, not_ready: watch::Sender<Option<String>>) -> Infallible {
+pub async fn watch<F: Future<Output = Option<String>>>(
+    check: impl Fn() -> F,
+    not_ready: watch::Sender<Option<String>>,
+) -> Infallible {
     let mut failing_since: Option<Instant> = None;
     loop {
         sleep(RUNTIME_CHECK_PERIOD).await;
-        let failure =
-            timeout(RUNTIME_RESPONSE_TIMEOUT, check()).await.unwrap_or_else(|_| Some("the container runtime is not responding".into()));
+        let failure = timeout(RUNTIME_RESPONSE_TIMEOUT, check())
+            .await
+            .unwrap_or_else(|_| Some("the container runtime is not responding".into()));
         failing_since = failure.as_ref().map(|_| failing_since.unwrap_or_else(Instant::now));
-        let persistent = failure.filter(|_| failing_since.is_some_and(|since| since.elapsed() >= RUNTIME_DOWN_AFTER));
+        let persistent = failure
+            .filter(|_| failing_since.is_some_and(|since| since.elapsed() >= RUNTIME_DOWN_AFTER));
         if let (None, Some(reason)) = (not_ready.send_replace(persistent.clone()), persistent) {
             tracing::warn!("this node is not ready: {reason}");
         }
@@ -44,9 +51,16 @@ mod tests {
         };
         let checks = async {
             let reason = receiver.wait_for(Option::is_some).await.unwrap().clone();
-            assert_eq!((reason.as_deref(), start.elapsed().as_secs()), (Some("the container runtime is not responding"), 145));
+            assert_eq!(
+                (reason.as_deref(), start.elapsed().as_secs()),
+                (Some("the container runtime is not responding"), 145)
+            );
             receiver.wait_for(Option::is_none).await.unwrap();
         };
-        tokio::select! { biased; () = checks => {}, never = watch(check, not_ready) => match never {} }
+        tokio::select! {
+            biased;
+            () = checks => {},
+            never = watch(check, not_ready) => match never {}
+        }
     }
 }

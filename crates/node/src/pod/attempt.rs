@@ -9,9 +9,11 @@ use k8s_openapi::api::core::v1::Container as ContainerSpec;
 use piecework_runtime::{ContainerState, Exit};
 use serde::{Deserialize, Serialize};
 
-use super::forced_restart::ForcedRestart;
-use super::probe::{self, ProbeKind, ProbeRecord};
-use super::spec;
+use super::{
+    forced_restart::ForcedRestart,
+    probe::{self, ProbeKind, ProbeRecord},
+    spec,
+};
 
 /// One run of a container. Each restart is a new attempt.
 #[derive(Debug, Clone, PartialEq)]
@@ -76,7 +78,13 @@ pub struct Termination {
 
 impl Termination {
     pub fn new(began_at: Timestamp, own_grace_seconds: Option<i64>) -> Self {
-        Termination { began_at, own_grace_seconds, pre_stop: HookState::Due, signalled_at: None, killed_at: None }
+        Termination {
+            began_at,
+            own_grace_seconds,
+            pre_stop: HookState::Due,
+            signalled_at: None,
+            killed_at: None,
+        }
     }
 }
 
@@ -134,12 +142,15 @@ impl Attempt {
     pub fn is_started(&self, spec: &ContainerSpec) -> bool {
         self.running_since().is_some()
             && (spec::post_start(spec).is_none() || self.post_start == HookState::Done)
-            && (spec.startup_probe.is_none() || probe::verdict(&self.probes, ProbeKind::Startup) == Some(true))
+            && (spec.startup_probe.is_none()
+                || probe::verdict(&self.probes, ProbeKind::Startup) == Some(true))
     }
 
     /// Computes `status.ready`: the attempt has started and its readiness probe, if any, is
     /// passing.
     pub fn is_ready(&self, spec: &ContainerSpec) -> bool {
-        self.is_started(spec) && (spec.readiness_probe.is_none() || probe::verdict(&self.probes, ProbeKind::Readiness) == Some(true))
+        self.is_started(spec)
+            && (spec.readiness_probe.is_none()
+                || probe::verdict(&self.probes, ProbeKind::Readiness) == Some(true))
     }
 }

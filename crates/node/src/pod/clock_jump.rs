@@ -3,8 +3,10 @@
 
 use jiff::Timestamp;
 
-use super::attempt::AttemptState;
-use super::observed::{Image, Observed, Sandbox};
+use super::{
+    attempt::AttemptState,
+    observed::{Image, Observed, Sandbox},
+};
 use crate::limits::MAX_CLOCK_SKEW;
 
 /// Clamps timestamps that are more than `MAX_CLOCK_SKEW` in the future to `now`.
@@ -27,11 +29,21 @@ pub fn adjust(observed: &mut Observed, now: Timestamp) {
             match &mut attempt.state {
                 AttemptState::Starting => {}
                 AttemptState::Running { started_at } => clamp(started_at),
-                AttemptState::Exited(exit) => exit.started_at.iter_mut().chain([&mut exit.finished_at]).for_each(clamp),
+                AttemptState::Exited(exit) => {
+                    exit.started_at.iter_mut().chain([&mut exit.finished_at]).for_each(clamp)
+                }
             }
-            attempt.probes.values_mut().filter_map(|record| record.began_at.as_mut()).for_each(clamp);
+            attempt
+                .probes
+                .values_mut()
+                .filter_map(|record| record.began_at.as_mut())
+                .for_each(clamp);
             if let Some(termination) = &mut attempt.termination {
-                termination.signalled_at.iter_mut().chain([&mut termination.began_at]).for_each(clamp);
+                termination
+                    .signalled_at
+                    .iter_mut()
+                    .chain([&mut termination.began_at])
+                    .for_each(clamp);
             }
         }
     }

@@ -3,12 +3,12 @@
 //! Other conditions are preserved, and `lastTransitionTime` changes only when the status does.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PodCondition;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::{api::core::v1::PodCondition, apimachinery::pkg::apis::meta::v1::Time};
 use piecework_api::time::whole_seconds;
 
 /// The standard conditions in upstream's order. All other conditions come before them.
-const STANDARD_ORDER: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
+const STANDARD_ORDER: [&str; 5] =
+    ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
 
 /// The desired value of one condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,12 @@ impl ConditionUpdate {
 }
 
 /// Applies `updates` to `conditions` and sorts the result in upstream's order.
-pub fn merge(mut conditions: Vec<PodCondition>, updates: Vec<ConditionUpdate>, generation: Option<i64>, now: Timestamp) -> Vec<PodCondition> {
+pub fn merge(
+    mut conditions: Vec<PodCondition>,
+    updates: Vec<ConditionUpdate>,
+    generation: Option<i64>,
+    now: Timestamp,
+) -> Vec<PodCondition> {
     for update in updates {
         let status = if update.status { "True" } else { "False" };
         let old = conditions.iter().position(|condition| condition.type_ == update.type_);
@@ -53,6 +58,8 @@ pub fn merge(mut conditions: Vec<PodCondition>, updates: Vec<ConditionUpdate>, g
             None => conditions.push(condition),
         }
     }
-    conditions.sort_by_key(|condition| STANDARD_ORDER.iter().position(|name| *name == condition.type_).map_or(0, |index| index + 1));
+    conditions.sort_by_key(|condition| {
+        STANDARD_ORDER.iter().position(|name| *name == condition.type_).map_or(0, |index| index + 1)
+    });
     conditions
 }

@@ -2,21 +2,24 @@
 //! (spec/jobs.md 9.2).
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{
-    Container as ContainerSpec, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
-    VolumeMount, VolumeMountStatus,
+use k8s_openapi::{
+    api::core::v1::{
+        Container as ContainerSpec, ContainerState, ContainerStateRunning,
+        ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, VolumeMount,
+        VolumeMountStatus,
+    },
+    apimachinery::pkg::apis::meta::v1::Time,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use piecework_api::text::truncate;
-use piecework_api::time::whole_seconds;
+use piecework_api::{text::truncate, time::whole_seconds};
 use piecework_runtime::Exit;
 
-use super::attempt::{Attempt, AttemptState};
-use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED, CANCELLED};
-use super::outcome::{self, Next};
-use super::spec::Policy;
-use crate::go_duration;
-use crate::limits::STATUS_TEXT_BYTES;
+use super::{
+    attempt::{Attempt, AttemptState},
+    observed::{CANCELLED, Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED},
+    outcome::{self, Next},
+    spec::Policy,
+};
+use crate::{go_duration, limits::STATUS_TEXT_BYTES};
 
 /// Upstream's message for a container whose exit was not observed.
 const LOST_MESSAGE: &str = "The container could not be located when the pod was terminated";
@@ -50,7 +53,11 @@ pub enum RestartStatus {
 }
 
 /// Builds the status of one container.
-pub fn container_status(spec: &ContainerSpec, observed: Option<&Container>, context: PodContext<'_>) -> ContainerStatus {
+pub fn container_status(
+    spec: &ContainerSpec,
+    observed: Option<&Container>,
+    context: PodContext<'_>,
+) -> ContainerStatus {
     let mut status = ContainerStatus {
         name: spec.name.clone(),
         image: truncate(spec.image.as_deref().unwrap_or_default(), STATUS_TEXT_BYTES).to_owned(),
@@ -59,8 +66,14 @@ pub fn container_status(spec: &ContainerSpec, observed: Option<&Container>, cont
         volume_mounts: volume_mounts(spec),
         ..ContainerStatus::default()
     };
-    let Some((container, (number, attempt))) = observed.and_then(|observed| Some((observed, observed.newest()?))) else {
-        status.state = Some(if context.finished { lost() } else { initial_waiting_state(spec, observed, context) });
+    let Some((container, (number, attempt))) =
+        observed.and_then(|observed| Some((observed, observed.newest()?)))
+    else {
+        status.state = Some(if context.finished {
+            lost()
+        } else {
+            initial_waiting_state(spec, observed, context)
+        });
         return status;
     };
     status.restart_count = i32::try_from(number).unwrap_or(i32::MAX);
@@ -77,10 +90,14 @@ pub fn container_status(spec: &ContainerSpec, observed: Option<&Container>, cont
     }
     match &attempt.state {
         // A container is reported as being created until its `postStart` hook finishes.
-        AttemptState::Running { .. } if !attempt.has_passed_post_start(spec) => status.state = Some(waiting_default(context.initializing)),
+        AttemptState::Running { .. } if !attempt.has_passed_post_start(spec) => {
+            status.state = Some(waiting_default(context.initializing))
+        }
         AttemptState::Running { started_at } => {
             status.state = Some(ContainerState {
-                running: Some(ContainerStateRunning { started_at: Some(Time(whole_seconds(*started_at))) }),
+                running: Some(ContainerStateRunning {
+                    started_at: Some(Time(whole_seconds(*started_at))),
+                }),
                 ..ContainerState::default()
             });
             status.ready = attempt.is_ready(spec);
@@ -89,11 +106,19 @@ pub fn container_status(spec: &ContainerSpec, observed: Option<&Container>, cont
         AttemptState::Exited(exit) => {
             let exit_state = terminated(&attempt.id, exit);
             // A container that exited because its Pod stopped is not awaiting a restart.
-            let awaits_restart = context.stopping_since.is_none_or(|since| exit.finished_at <= since);
-            let restarting = || restarts_despite_exit_code(container, exit.exit_code, awaits_restart, context).then(|| waiting_default(context.initializing));
-            match restart_wait(spec, container, context).filter(|_| awaits_restart).or_else(restarting) {
+            let awaits_restart =
+                context.stopping_since.is_none_or(|since| exit.finished_at <= since);
+            let restarting = || {
+                restarts_despite_exit_code(container, exit.exit_code, awaits_restart, context)
+                    .then(|| waiting_default(context.initializing))
+            };
+            match restart_wait(spec, container, context)
+                .filter(|_| awaits_restart)
+                .or_else(restarting)
+            {
                 Some(wait) => {
-                    status.state = Some(if context.restart == RestartStatus::Lost { lost() } else { wait });
+                    status.state =
+                        Some(if context.restart == RestartStatus::Lost { lost() } else { wait });
                     status.last_state = Some(exit_state);
                 }
                 None => status.state = Some(exit_state),
@@ -106,11 +131,17 @@ pub fn container_status(spec: &ContainerSpec, observed: Option<&Container>, cont
 
 /// Returns the waiting state of an exited container that will restart, or `None` to report its
 /// exit.
-fn restart_wait(spec: &ContainerSpec, container: &Container, context: PodContext<'_>) -> Option<ContainerState> {
+fn restart_wait(
+    spec: &ContainerSpec,
+    container: &Container,
+    context: PodContext<'_>,
+) -> Option<ContainerState> {
     if context.restart == RestartStatus::Cancelled {
         return None;
     }
-    let Next::Start { delay_seconds, .. } = outcome::next(context.policy, Some(container)) else { return None };
+    let Next::Start { delay_seconds, .. } = outcome::next(context.policy, Some(container)) else {
+        return None;
+    };
     if let Some(problem) = blocked_state(spec, container, context.now) {
         return Some(problem);
     }
@@ -118,13 +149,24 @@ fn restart_wait(spec: &ContainerSpec, container: &Container, context: PodContext
         return None;
     }
     let delay = go_duration::format_millis(delay_seconds.saturating_mul(1000));
-    Some(waiting("CrashLoopBackOff", Some(format!("back-off {delay} restarting failed container={} pod={}", spec.name, context.pod))))
+    Some(waiting(
+        "CrashLoopBackOff",
+        Some(format!(
+            "back-off {delay} restarting failed container={} pod={}",
+            spec.name, context.pod
+        )),
+    ))
 }
 
 /// Returns `true` if a probe killed the container and it will restart although its exit code looks
 /// final. It must not be reported as terminated, even while the next attempt starts, because the
 /// API server would reject any later state.
-fn restarts_despite_exit_code(container: &Container, code: i32, awaits_restart: bool, context: PodContext<'_>) -> bool {
+fn restarts_despite_exit_code(
+    container: &Container,
+    code: i32,
+    awaits_restart: bool,
+    context: PodContext<'_>,
+) -> bool {
     !context.policy.restarts(code)
         && match outcome::next(context.policy, Some(container)) {
             Next::Live => true,
@@ -133,8 +175,14 @@ fn restarts_despite_exit_code(container: &Container, code: i32, awaits_restart: 
         }
 }
 
-fn initial_waiting_state(spec: &ContainerSpec, observed: Option<&Container>, context: PodContext<'_>) -> ContainerState {
-    observed.and_then(|observed| blocked_state(spec, observed, context.now)).unwrap_or_else(|| waiting_default(context.initializing))
+fn initial_waiting_state(
+    spec: &ContainerSpec,
+    observed: Option<&Container>,
+    context: PodContext<'_>,
+) -> ContainerState {
+    observed
+        .and_then(|observed| blocked_state(spec, observed, context.now))
+        .unwrap_or_else(|| waiting_default(context.initializing))
 }
 
 fn waiting_default(initializing: bool) -> ContainerState {
@@ -142,24 +190,38 @@ fn waiting_default(initializing: bool) -> ContainerState {
 }
 
 /// Returns the waiting state for an error that blocks the next attempt.
-fn blocked_state(spec: &ContainerSpec, container: &Container, now: Timestamp) -> Option<ContainerState> {
+fn blocked_state(
+    spec: &ContainerSpec,
+    container: &Container,
+    now: Timestamp,
+) -> Option<ContainerState> {
     match &container.image {
-        Image::Failed { reason: ImageFailure::InvalidName, message, .. } => Some(waiting("InvalidImageName", Some(message.clone()))),
-        Image::Failed { reason: ImageFailure::NeverPull, message, .. } => Some(waiting("ErrImageNeverPull", Some(message.clone()))),
-        Image::Failed { reason: ImageFailure::Pull, message, at, .. } if now < outcome::pull_error_until(*at) => {
+        Image::Failed { reason: ImageFailure::InvalidName, message, .. } => {
+            Some(waiting("InvalidImageName", Some(message.clone())))
+        }
+        Image::Failed { reason: ImageFailure::NeverPull, message, .. } => {
+            Some(waiting("ErrImageNeverPull", Some(message.clone())))
+        }
+        Image::Failed { reason: ImageFailure::Pull, message, at, .. }
+            if now < outcome::pull_error_until(*at) =>
+        {
             Some(waiting("ErrImagePull", Some(message.clone())))
         }
         Image::Failed { reason: ImageFailure::Pull, message, .. } => {
             let image = spec.image.as_deref().unwrap_or_default();
-            Some(waiting("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}: ErrImagePull: {message}"))))
+            Some(waiting(
+                "ImagePullBackOff",
+                Some(format!("Back-off pulling image {image:?}: ErrImagePull: {message}")),
+            ))
         }
         Image::Pulling { failures, .. } if *failures > 0 => {
             let image = spec.image.as_deref().unwrap_or_default();
             Some(waiting("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}"))))
         }
         _ => {
-            let failure =
-                container.start_failure.as_ref().filter(|failure| ![FAILED_MOUNT, SANDBOX_CHANGED, CANCELLED].contains(&failure.reason));
+            let failure = container.start_failure.as_ref().filter(|failure| {
+                ![FAILED_MOUNT, SANDBOX_CHANGED, CANCELLED].contains(&failure.reason)
+            });
             failure.map(|failure| waiting(failure.reason, Some(failure.message.clone())))
         }
     }
@@ -167,7 +229,10 @@ fn blocked_state(spec: &ContainerSpec, container: &Container, now: Timestamp) ->
 
 fn waiting(reason: &str, message: Option<String>) -> ContainerState {
     let message = message.map(|message| truncate(&message, STATUS_TEXT_BYTES).to_owned());
-    ContainerState { waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message }), ..ContainerState::default() }
+    ContainerState {
+        waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message }),
+        ..ContainerState::default()
+    }
 }
 
 /// Builds the `volumeMounts` status.
@@ -176,7 +241,11 @@ fn volume_mounts(spec: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
         let read_only = mount.read_only == Some(true);
         // The runtime fails the start if the kernel lacks support, so the request was honored.
         let recursive =
-            if matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")) { "Enabled" } else { "Disabled" };
+            if matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")) {
+                "Enabled"
+            } else {
+                "Disabled"
+            };
         VolumeMountStatus {
             name: mount.name.clone(),
             mount_path: mount.mount_path.clone(),
@@ -192,7 +261,9 @@ fn volume_mounts(spec: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
 /// Truncates termination messages to `bytes`, the container's share of the Pod's limit.
 pub fn shorten_messages(status: &mut ContainerStatus, bytes: usize) {
     for state in [&mut status.state, &mut status.last_state].into_iter().flatten() {
-        if let Some(message) = state.terminated.as_mut().and_then(|exit_state| exit_state.message.as_mut()) {
+        if let Some(message) =
+            state.terminated.as_mut().and_then(|exit_state| exit_state.message.as_mut())
+        {
             message.truncate(truncate(message, bytes).len());
         }
     }
@@ -213,7 +284,10 @@ pub fn terminated(id: &str, exit: &Exit) -> ContainerState {
                 0 => "Completed",
                 _ => "Error",
             };
-            (reason, (!exit.termination_message.is_empty()).then(|| exit.termination_message.clone()))
+            (
+                reason,
+                (!exit.termination_message.is_empty()).then(|| exit.termination_message.clone()),
+            )
         }
     };
     ContainerState {

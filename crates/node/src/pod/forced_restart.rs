@@ -6,11 +6,13 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use piecework_runtime::Exit;
 use serde::{Deserialize, Serialize};
 
-use super::attempt::AttemptState;
-use super::observed::Observed;
-use super::spec::{self, Policy, Role};
-use super::step::PodAction;
-use super::termination;
+use super::{
+    attempt::AttemptState,
+    observed::Observed,
+    spec::{self, Policy, Role},
+    step::PodAction,
+    termination,
+};
 
 /// Why an attempt is followed by another one, whatever its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -23,12 +25,16 @@ pub enum ForcedRestart {
 
 /// Begins or continues a restart of all containers. Returns true while nothing may start.
 pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) -> bool {
-    if spec::roles(pod_spec).any(|(role, container)| find_trigger(pod_spec, role, container, observed).is_some()) {
+    if spec::roles(pod_spec)
+        .any(|(role, container)| find_trigger(pod_spec, role, container, observed).is_some())
+    {
         actions.push(PodAction::RestartAll);
         return true;
     }
     let marked = Some(ForcedRestart::AllContainers);
-    for (name, attempt, state) in termination::running(observed).filter(|(_, _, state)| state.forced_restart == marked) {
+    for (name, attempt, state) in
+        termination::running(observed).filter(|(_, _, state)| state.forced_restart == marked)
+    {
         actions.push(PodAction::Kill { container: name.to_owned(), attempt, id: state.id.clone() });
     }
     observed.live().any(|(_, _, state)| state.forced_restart == marked)
@@ -36,16 +42,24 @@ pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<Po
 
 /// Whether an exit before `time` calls for a restart of all containers that has not begun yet.
 pub fn is_triggered_before(pod_spec: &PodSpec, observed: &Observed, time: Timestamp) -> bool {
-    let mut triggers = spec::roles(pod_spec).filter_map(|(role, container)| find_trigger(pod_spec, role, container, observed));
+    let mut triggers = spec::roles(pod_spec)
+        .filter_map(|(role, container)| find_trigger(pod_spec, role, container, observed));
     triggers.any(|exit| !exit.lost && exit.finished_at < time)
 }
 
-fn find_trigger<'a>(pod_spec: &PodSpec, role: Role, container: &Container, observed: &'a Observed) -> Option<&'a Exit> {
+fn find_trigger<'a>(
+    pod_spec: &PodSpec,
+    role: Role,
+    container: &Container,
+    observed: &'a Observed,
+) -> Option<&'a Exit> {
     let (_, last) = observed.containers.get(&container.name)?.attempts.last_key_value()?;
     let AttemptState::Exited(exit) = &last.state else { return None };
     // Stopping a sidecar for a host shutdown must not repeat the work of finished containers.
-    let stopped_by_agent = last.forced_restart.is_some() || (role == Role::Sidecar && last.interrupted);
-    (!stopped_by_agent && Policy::new(pod_spec, role, container).restarts_all(exit.exit_code)).then_some(exit)
+    let stopped_by_agent =
+        last.forced_restart.is_some() || (role == Role::Sidecar && last.interrupted);
+    (!stopped_by_agent && Policy::new(pod_spec, role, container).restarts_all(exit.exit_code))
+        .then_some(exit)
 }
 
 #[cfg(test)]
@@ -53,14 +67,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::observed::Observation;
-    use crate::pod::record::Record;
-    use crate::pod::status_tests::{exited, observed, pod, running};
+    use crate::pod::{
+        observed::Observation,
+        record::Record,
+        status_tests::{exited, observed, pod, running},
+    };
 
     #[test]
     fn a_restart_of_all_containers_survives_an_agent_restart() {
-        let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [88]}}]);
-        let pod_spec = pod("Never", &[], json!({"containers": [{"name": "a", "restartPolicyRules": rules}, {"name": "b"}]})).spec.unwrap();
+        let rules = json!([{
+            "action": "RestartAllContainers",
+            "exitCodes": {"operator": "In", "values": [88]},
+        }]);
+        let pod_spec = pod(
+            "Never",
+            &[],
+            json!({"containers": [{"name": "a", "restartPolicyRules": rules}, {"name": "b"}]}),
+        )
+        .spec
+        .unwrap();
         let plan = |state: &Observed| {
             let mut actions = Vec::new();
             restart_all(&pod_spec, state, &mut actions).then_some(actions)
@@ -70,10 +95,16 @@ mod tests {
         let mut after = before.clone();
         assert_eq!(plan(&before), Some(vec![PodAction::RestartAll]));
         for name in ["a", "b"] {
-            before.apply(Observation::RestartForced { container: name.into(), cause: ForcedRestart::AllContainers });
+            before.apply(Observation::RestartForced {
+                container: name.into(),
+                cause: ForcedRestart::AllContainers,
+            });
         }
         Record::from_observed(&before).restore(&mut after);
-        assert_eq!(plan(&after), Some(vec![PodAction::Kill { container: "b".into(), attempt: 0, id: "u_b_0".into() }]));
+        assert_eq!(
+            plan(&after),
+            Some(vec![PodAction::Kill { container: "b".into(), attempt: 0, id: "u_b_0".into() }])
+        );
         after.apply(exited("b", 0, 137, 0, 2));
         assert_eq!(plan(&after), None);
     }

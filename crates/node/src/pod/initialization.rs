@@ -3,16 +3,20 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::forced_restart::ForcedRestart;
-use super::observed::Observed;
-use super::outcome::{self, Next};
-use super::spec::{self, Policy, Role};
+use super::{
+    forced_restart::ForcedRestart,
+    observed::Observed,
+    outcome::{self, Next},
+    spec::{self, Policy, Role},
+};
 
 /// Returns the init container that blocks the rest. A regular one must exit with 0; a sidecar must
 /// have started.
 pub fn current<'a>(pod_spec: &'a PodSpec, observed: &Observed) -> Option<(Role, &'a Container)> {
     let index = completed_count(pod_spec, observed);
-    spec::init_containers(pod_spec).get(index).map(|container| (spec::init_role(container), container))
+    spec::init_containers(pod_spec)
+        .get(index)
+        .map(|container| (spec::init_role(container), container))
 }
 
 /// Returns `true` if all init containers have succeeded or, for sidecars, started.
@@ -24,8 +28,13 @@ pub fn is_complete(pod_spec: &PodSpec, observed: &Observed) -> bool {
 /// what it prepared in memory or in the Pod's namespaces is gone.
 pub fn next(pod_spec: &PodSpec, observed: &Observed, role: Role, container: &Container) -> Next {
     let state = observed.containers.get(&container.name);
-    match (outcome::next(Policy::new(pod_spec, role, container), state), state.and_then(|state| state.newest())) {
-        (Next::Finished(exit), Some((number, attempt))) if role == Role::Init && exit.exit_code == 0 && observed.predates_sandbox(attempt) => {
+    match (
+        outcome::next(Policy::new(pod_spec, role, container), state),
+        state.and_then(|state| state.newest()),
+    ) {
+        (Next::Finished(exit), Some((number, attempt)))
+            if role == Role::Init && exit.exit_code == 0 && observed.predates_sandbox(attempt) =>
+        {
             Next::Start { attempt: number + 1, not_before: None, delay_seconds: 0 }
         }
         (next, _) => next,
@@ -35,24 +44,45 @@ pub fn next(pod_spec: &PodSpec, observed: &Observed, role: Role, container: &Con
 /// Returns how many leading init containers are complete in the current sandbox.
 pub fn completed_count(pod_spec: &PodSpec, observed: &Observed) -> usize {
     let was_created = |container: &Container| {
-        let newest = observed.containers.get(&container.name).and_then(|state| state.attempts.last_key_value());
-        newest
-            .is_some_and(|(_, attempt)| !observed.predates_sandbox(attempt) && attempt.forced_restart != Some(ForcedRestart::AllContainers))
+        let newest = observed
+            .containers
+            .get(&container.name)
+            .and_then(|state| state.attempts.last_key_value());
+        newest.is_some_and(|(_, attempt)| {
+            !observed.predates_sandbox(attempt)
+                && attempt.forced_restart != Some(ForcedRestart::AllContainers)
+        })
     };
-    let has_finished = |role: Role, container: &Container| matches!(next(pod_spec, observed, role, container), Next::Finished(_));
+    let has_finished = |role: Role, container: &Container| {
+        matches!(next(pod_spec, observed, role, container), Next::Finished(_))
+    };
     let init = spec::init_containers(pod_spec);
-    if pod_spec.containers.iter().any(was_created) || pod_spec.containers.iter().all(|container| has_finished(Role::App, container)) {
+    if pod_spec.containers.iter().any(was_created)
+        || pod_spec.containers.iter().all(|container| has_finished(Role::App, container))
+    {
         return init.len();
     }
     // Containers before a created one count as complete, even a sidecar that must restart. A
     // permanent failure counts in any sandbox.
-    let reached = init.iter().rposition(|container| was_created(container) || has_finished(spec::init_role(container), container)).unwrap_or(0);
+    let reached = init
+        .iter()
+        .rposition(|container| {
+            was_created(container) || has_finished(spec::init_role(container), container)
+        })
+        .unwrap_or(0);
     let done = |container: &Container| match spec::init_role(container) {
         Role::Sidecar => {
-            let running = observed.containers.get(&container.name).and_then(|state| state.running());
-            was_created(container) && running.is_some_and(|(_, attempt)| attempt.is_started(container))
+            let running =
+                observed.containers.get(&container.name).and_then(|state| state.running());
+            was_created(container)
+                && running.is_some_and(|(_, attempt)| attempt.is_started(container))
         }
-        role => matches!(next(pod_spec, observed, role, container), Next::Finished(exit) if exit.exit_code == 0),
+        role => {
+            matches!(
+                next(pod_spec, observed, role, container),
+                Next::Finished(exit) if exit.exit_code == 0
+            )
+        }
     };
     if init.get(reached).is_some_and(done) { reached + 1 } else { reached }
 }

@@ -4,15 +4,17 @@
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use serde_json::{Value, json};
 
-use super::attempt::HookState;
-use super::observed::{Observation, Observed};
-use super::probe::{ProbeResult, ProbeKind, Thresholds};
-use super::record::Record;
-use super::recovery::recover;
-use super::spec::{Policy, Role};
-use super::status::status;
-use super::status_tests::{at, exited, observed, pod, running, summary};
-use super::step::{PodAction, TerminationReason, step};
+use super::{
+    attempt::HookState,
+    observed::{Observation, Observed},
+    probe::{ProbeKind, ProbeResult, Thresholds},
+    record::Record,
+    recovery::recover,
+    spec::{Policy, Role},
+    status::status,
+    status_tests::{at, exited, observed, pod, running, summary},
+    step::{PodAction, TerminationReason, step},
+};
 
 /// Runs `step` and formats its actions as `start i`, `pre-stop a`, `wake 5` and so on. Bookkeeping
 /// and status writes are omitted.
@@ -23,14 +25,22 @@ fn plan(pod: &Pod, state: &Observed, now: i64) -> Vec<String> {
 fn format_actions(actions: Vec<PodAction>) -> Vec<String> {
     let describe = |action| match action {
         PodAction::StartContainer { container, attempt: 0 } => Some(format!("start {container}")),
-        PodAction::StartContainer { container, attempt } => Some(format!("restart {container} {attempt}")),
+        PodAction::StartContainer { container, attempt } => {
+            Some(format!("restart {container} {attempt}"))
+        }
         PodAction::RunPostStart { container, .. } => Some(format!("post-start {container}")),
         PodAction::RunPreStop { container, .. } => Some(format!("pre-stop {container}")),
         PodAction::Terminate { container, .. } => Some(format!("term {container}")),
         PodAction::Kill { container, .. } => Some(format!("kill {container}")),
-        PodAction::Probe { container, kind, .. } => Some(format!("probe {container} {}", kind.title())),
+        PodAction::Probe { container, kind, .. } => {
+            Some(format!("probe {container} {}", kind.title()))
+        }
         PodAction::WakeAt(time) => Some(format!("wake {}", time.as_second() - at(0).as_second())),
-        PodAction::BeginTermination { container, reason, .. } if reason != TerminationReason::PodStopping => Some(format!("{reason:?} {container}")),
+        PodAction::BeginTermination { container, reason, .. }
+            if reason != TerminationReason::PodStopping =>
+        {
+            Some(format!("{reason:?} {container}"))
+        }
         PodAction::RemoveSandbox => Some("remove".into()),
         _ => None,
     };
@@ -43,7 +53,12 @@ fn with_images(names: &[&str], observations: Vec<Observation>) -> Observed {
 }
 
 fn termination_began(container: &str, own_grace_seconds: Option<i64>, time: i64) -> Observation {
-    Observation::TerminationBegan { container: container.into(), attempt: 0, own_grace_seconds, at: at(time) }
+    Observation::TerminationBegan {
+        container: container.into(),
+        attempt: 0,
+        own_grace_seconds,
+        at: at(time),
+    }
 }
 
 fn term(container: &str, time: i64) -> Observation {
@@ -52,7 +67,14 @@ fn term(container: &str, time: i64) -> Observation {
 
 fn probed(container: &str, kind: ProbeKind, result: ProbeResult, time: i64) -> Observation {
     let thresholds = Thresholds { success: 1, failure: 1 };
-    Observation::Probed { container: container.into(), attempt: 0, kind, result, thresholds, at: at(time) }
+    Observation::Probed {
+        container: container.into(),
+        attempt: 0,
+        kind,
+        result,
+        thresholds,
+        at: at(time),
+    }
 }
 
 fn sidecar(name: &str, extra: Value) -> Value {
@@ -63,24 +85,42 @@ fn sidecar(name: &str, extra: Value) -> Value {
 
 #[test]
 fn sidecars_start_in_order_and_keep_running() {
-    let init = json!([sidecar("s", json!({"startupProbe": {"tcpSocket": {"port": 1}}})), {"name": "i", "image": "busybox"}, sidecar("t", json!({}))]);
+    let init = json!([
+        sidecar("s", json!({"startupProbe": {"tcpSocket": {"port": 1}}})),
+        {"name": "i", "image": "busybox"},
+        sidecar("t", json!({}))
+    ]);
     let pod = pod("Never", &["a"], json!({"initContainers": init}));
     let names = ["s", "i", "t", "a"];
     let started = |time| probed("s", ProbeKind::Startup, ProbeResult::Success, time);
-    let up = |more: Vec<Observation>| with_images(&names, [vec![running("s", 0, 0), started(1)], more].concat());
+    let up = |more: Vec<Observation>| {
+        with_images(&names, [vec![running("s", 0, 0), started(1)], more].concat())
+    };
     let cases: Vec<(&str, Observed, Vec<&str>)> = vec![
         ("first sidecar starts", with_images(&names, vec![]), vec!["start s"]),
-        ("startup probe blocks the next container", with_images(&names, vec![running("s", 0, 0)]), vec!["probe s Startup"]),
+        (
+            "startup probe blocks the next container",
+            with_images(&names, vec![running("s", 0, 0)]),
+            vec!["probe s Startup"],
+        ),
         ("init container starts after the probe", up(vec![]), vec!["start i"]),
         ("running init container blocks the rest", up(vec![running("i", 0, 1)]), vec![]),
         ("second sidecar starts after init", up(vec![exited("i", 0, 0, 1, 2)]), vec!["start t"]),
-        ("app starts once the sidecar runs", up(vec![exited("i", 0, 0, 1, 2), running("t", 0, 2)]), vec!["start a"]),
+        (
+            "app starts once the sidecar runs",
+            up(vec![exited("i", 0, 0, 1, 2), running("t", 0, 2)]),
+            vec!["start a"],
+        ),
         (
             "sidecar restarts while an init container runs",
             with_images(&names, vec![exited("s", 0, 0, 0, 1), running("i", 0, 1)]),
             vec!["restart s 1"],
         ),
-        ("sidecar restarts while the app runs", up(vec![exited("i", 0, 0, 1, 2), exited("t", 0, 1, 2, 3), running("a", 0, 3)]), vec!["restart t 1"]),
+        (
+            "sidecar restarts while the app runs",
+            up(vec![exited("i", 0, 0, 1, 2), exited("t", 0, 1, 2, 3), running("a", 0, 3)]),
+            vec!["restart t 1"],
+        ),
     ];
     for (label, state, expected) in cases {
         assert_eq!(plan(&pod, &state, 5), expected, "{label}");
@@ -90,10 +130,18 @@ fn sidecars_start_in_order_and_keep_running() {
 #[test]
 fn sidecars_stop_after_app_in_reverse_order() {
     let init = json!([sidecar("s", json!({})), sidecar("t", json!({}))]);
-    let pod = pod("Never", &["a"], json!({"initContainers": init, "terminationGracePeriodSeconds": 30}));
-    let mut state = with_images(&["s", "t", "a"], vec![running("s", 0, 0), running("t", 0, 0), exited("a", 0, 0, 0, 9)]);
+    let pod =
+        pod("Never", &["a"], json!({"initContainers": init, "terminationGracePeriodSeconds": 30}));
+    let mut state = with_images(
+        &["s", "t", "a"],
+        vec![running("s", 0, 0), running("t", 0, 0), exited("a", 0, 0, 0, 9)],
+    );
     let now = status(&pod, &state, at(10));
-    assert_eq!(summary(&now), "Running; a=Completed(0) r0; ContainersNotReady", "the Pod runs until its sidecars exit");
+    assert_eq!(
+        summary(&now),
+        "Running; a=Completed(0) r0; ContainersNotReady",
+        "the Pod runs until its sidecars exit"
+    );
     assert_eq!(plan(&pod, &state, 10), ["term t", "wake 40"]);
     state.apply(Observation::StopBegan { at: at(10) });
     state.apply(termination_began("t", None, 10));
@@ -106,13 +154,22 @@ fn sidecars_stop_after_app_in_reverse_order() {
     assert_eq!(plan(&pod, &state, 40), ["kill s"], "all containers share the grace period");
     state.apply(exited("s", 0, 137, 0, 41));
     let final_status = status(&pod, &state, at(41));
-    assert_eq!(summary(&final_status), "Succeeded; a=Completed(0) r0; PodCompleted", "sidecar exit codes are ignored");
+    assert_eq!(
+        summary(&final_status),
+        "Succeeded; a=Completed(0) r0; PodCompleted",
+        "sidecar exit codes are ignored"
+    );
 }
 
 #[test]
 fn sidecar_gets_minimum_grace_after_pod_grace_expires() {
-    let deletion = json!({"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": 10});
-    let pod = pod("Never", &["a"], json!({"metadata": deletion, "initContainers": [sidecar("s", json!({}))]}));
+    let deletion =
+        json!({"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": 10});
+    let pod = pod(
+        "Never",
+        &["a"],
+        json!({"metadata": deletion, "initContainers": [sidecar("s", json!({}))]}),
+    );
     let mut state = with_images(&["s", "a"], vec![running("s", 0, 0), running("a", 0, 0)]);
     assert_eq!(plan(&pod, &state, 20), ["term a", "wake 30"]);
     state.apply(Observation::StopBegan { at: at(20) });
@@ -133,7 +190,9 @@ fn advance(pod: Option<&Pod>, state: &mut Observed, now: i64) -> Vec<String> {
         match action {
             PodAction::BeginStop => state.apply(Observation::StopBegan { at: at(now) }),
             PodAction::EndGraceAt(time) => state.apply(Observation::GraceEnds { at: *time }),
-            PodAction::BeginTermination { container, .. } => state.apply(termination_began(container, None, now)),
+            PodAction::BeginTermination { container, .. } => {
+                state.apply(termination_began(container, None, now))
+            }
             PodAction::Terminate { container, .. } => state.apply(term(container, now)),
             _ => {}
         }
@@ -142,15 +201,22 @@ fn advance(pod: Option<&Pod>, state: &mut Observed, now: i64) -> Vec<String> {
 }
 
 fn deleted(own_grace: i64, grace: i64) -> Pod {
-    let deletion = json!({"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": grace});
+    let deletion =
+        json!({"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": grace});
     pod("Never", &["a"], json!({"metadata": deletion, "terminationGracePeriodSeconds": own_grace}))
 }
 
 #[test]
 fn later_stop_request_can_only_shorten_grace() {
     // (grace period of a deletion 100 s after the Pod's deadline, expected action)
-    for (grace, expected) in [(30, "wake 140"), (1, "wake 111"), (0, "kill a"), (250, "wake 310"), (600, "wake 310")] {
-        let late = pod("Never", &["a"], json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 300}));
+    for (grace, expected) in
+        [(30, "wake 140"), (1, "wake 111"), (0, "kill a"), (250, "wake 310"), (600, "wake 310")]
+    {
+        let late = pod(
+            "Never",
+            &["a"],
+            json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 300}),
+        );
         let mut state = with_images(&["a"], vec![running("a", 0, 0)]);
         assert_eq!(advance(Some(&late), &mut state, 10), ["term a"]);
         assert_eq!(advance(Some(&late), &mut state, 11), ["wake 310"]);
@@ -175,16 +241,27 @@ fn every_container_has_two_seconds_after_its_stop_signal() {
     let live = with_images(&["a"], vec![running("a", 0, 0)]);
     for grace in [0, 1] {
         let (pod, mut state) = (deleted(grace, grace), live.clone());
-        assert_eq!([5, 6, 7].map(|now| advance(Some(&pod), &mut state, now).join(" ")), ["term a", "wake 7", "kill a"]);
+        assert_eq!(
+            [5, 6, 7].map(|now| advance(Some(&pod), &mut state, now).join(" ")),
+            ["term a", "wake 7", "kill a"]
+        );
     }
     let (with_finalizer, mut state) = (deleted(30, 0), live.clone());
     assert_eq!(advance(Some(&with_finalizer), &mut state, 5), ["term a"]);
     assert_eq!(advance(Some(&with_finalizer), &mut state, 6), ["wake 7"]);
-    assert_eq!(advance(None, &mut state.clone(), 6), ["wake 7"], "finalizer removed during the grace period");
+    assert_eq!(
+        advance(None, &mut state.clone(), 6),
+        ["wake 7"],
+        "finalizer removed during the grace period"
+    );
     assert_eq!(advance(Some(&with_finalizer), &mut state, 7), ["kill a"]);
 
     let mut state = live;
-    assert_eq!(advance(None, &mut state, 5), ["term a", "wake 7"], "also when no finalizer keeps the object");
+    assert_eq!(
+        advance(None, &mut state, 5),
+        ["term a", "wake 7"],
+        "also when no finalizer keeps the object"
+    );
     assert_eq!(advance(None, &mut state, 6), ["wake 7"]);
     assert_eq!(advance(None, &mut state, 7), ["remove"]);
     state.apply(exited("a", 0, 143, 0, 6));
@@ -197,26 +274,49 @@ fn permanent_init_failure_stops_sidecars() {
     let pod = pod("Never", &["a"], json!({"initContainers": init}));
     let state = with_images(&["s", "i", "a"], vec![running("s", 0, 0), exited("i", 0, 3, 0, 1)]);
     assert_eq!(plan(&pod, &state, 2), ["term s"]);
-    assert_eq!(summary(&status(&pod, &state, at(2))), "Pending; a=PodInitializing r0; ContainersNotReady");
+    assert_eq!(
+        summary(&status(&pod, &state, at(2))),
+        "Pending; a=PodInitializing r0; ContainersNotReady"
+    );
 }
 
 #[test]
 fn readiness_of_containers_and_of_the_pod() {
     let probe = json!({"readinessProbe": {"tcpSocket": {"port": 1}}});
-    let mut pod =
-        pod("Never", &["a"], json!({"initContainers": [sidecar("s", probe)], "readinessGates": [{"conditionType": "example.com/ok"}]}));
+    let mut pod = pod(
+        "Never",
+        &["a"],
+        json!({
+            "initContainers": [sidecar("s", probe)],
+            "readinessGates": [{"conditionType": "example.com/ok"}],
+        }),
+    );
     let condition = |pod: &Pod, state: &Observed, name: &str| {
         let status = status(pod, state, at(5));
-        let found = status.conditions.unwrap().into_iter().find(|condition| condition.type_ == name).unwrap();
+        let found = status
+            .conditions
+            .unwrap()
+            .into_iter()
+            .find(|condition| condition.type_ == name)
+            .unwrap();
         format!("{} {}", found.status, found.message.unwrap_or_default())
     };
     let mut state = with_images(&["s", "a"], vec![running("s", 0, 0), running("a", 0, 0)]);
-    assert_eq!(condition(&pod, &state, "ContainersReady"), "False containers with unready status: [s]");
+    assert_eq!(
+        condition(&pod, &state, "ContainersReady"),
+        "False containers with unready status: [s]"
+    );
     assert_eq!(condition(&pod, &state, "Initialized"), "True ");
     state.apply(probed("s", ProbeKind::Readiness, ProbeResult::Success, 1));
     assert_eq!(condition(&pod, &state, "ContainersReady"), "True ");
-    assert_eq!(condition(&pod, &state, "Ready"), "False corresponding condition of pod readiness gate \"example.com/ok\" does not exist.");
-    pod.status = serde_json::from_value(json!({"conditions": [{"type": "example.com/ok", "status": "True"}]})).unwrap();
+    assert_eq!(
+        condition(&pod, &state, "Ready"),
+        "False corresponding condition of pod readiness gate \"example.com/ok\" does not exist."
+    );
+    pod.status = serde_json::from_value(
+        json!({"conditions": [{"type": "example.com/ok", "status": "True"}]}),
+    )
+    .unwrap();
     assert_eq!(condition(&pod, &state, "Ready"), "True ");
     state.apply(probed("s", ProbeKind::Readiness, ProbeResult::Failure, 11));
     assert_eq!(condition(&pod, &state, "Ready"), "False containers with unready status: [s]");
@@ -224,83 +324,162 @@ fn readiness_of_containers_and_of_the_pod() {
 
 #[test]
 fn liveness_failure_stops_container_and_applies_restart_policy() {
-    let extra = json!({"containers": [{"name": "a", "image": "busybox",
-        "livenessProbe": {"tcpSocket": {"port": 1}, "terminationGracePeriodSeconds": 3}, "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}}]});
-    for (policy, code, expected) in
-        [("OnFailure", 0, "restart a 1"), ("OnFailure", 143, "restart a 1"), ("Always", 0, "restart a 1"), ("Never", 143, "")]
-    {
+    let extra = json!({
+        "containers": [{
+            "name": "a",
+            "image": "busybox",
+            "livenessProbe": {"tcpSocket": {"port": 1}, "terminationGracePeriodSeconds": 3},
+            "lifecycle": {"preStop": {"sleep": {"seconds": 1}}},
+        }],
+    });
+    for (policy, code, expected) in [
+        ("OnFailure", 0, "restart a 1"),
+        ("OnFailure", 143, "restart a 1"),
+        ("Always", 0, "restart a 1"),
+        ("Never", 143, ""),
+    ] {
         let pod = pod(policy, &["a"], extra.clone());
         let mut state = with_images(&["a"], vec![running("a", 0, 0)]);
         assert_eq!(plan(&pod, &state, 1), ["probe a Liveness"]);
         state.apply(probed("a", ProbeKind::Liveness, ProbeResult::Failure, 2));
         assert_eq!(plan(&pod, &state, 2), ["LivenessFailed a", "pre-stop a", "wake 5"]);
         state.apply(termination_began("a", Some(3), 2));
-        state.apply(Observation::PreStop { container: "a".into(), attempt: 0, hook: HookState::Running });
+        state.apply(Observation::PreStop {
+            container: "a".into(),
+            attempt: 0,
+            hook: HookState::Running,
+        });
         assert_eq!(plan(&pod, &state, 3), ["wake 5"]);
-        state.apply(Observation::PreStop { container: "a".into(), attempt: 0, hook: HookState::Done });
+        state.apply(Observation::PreStop {
+            container: "a".into(),
+            attempt: 0,
+            hook: HookState::Done,
+        });
         assert_eq!(plan(&pod, &state, 4), ["term a"]);
         state.apply(term("a", 4));
         assert_eq!(plan(&pod, &state, 5), ["wake 6"], "two seconds after a late signal");
         assert_eq!(plan(&pod, &state, 6), ["kill a"]);
         state.apply(exited("a", 0, code, 0, 6));
         state.apply(Observation::ImageReady { container: "a".into() });
-        assert_eq!(plan(&pod, &state, 7).first().map_or("", String::as_str), expected, "{policy} {code}");
+        assert_eq!(
+            plan(&pod, &state, 7).first().map_or("", String::as_str),
+            expected,
+            "{policy} {code}"
+        );
         // The API server rejects a restart after the container was reported as completed.
-        let api_state = status(&pod, &state, at(7)).container_statuses.unwrap().remove(0).state.unwrap();
-        assert_eq!(api_state.terminated.is_none(), (policy, code) == ("OnFailure", 0), "{policy} {code}");
+        let api_state =
+            status(&pod, &state, at(7)).container_statuses.unwrap().remove(0).state.unwrap();
+        assert_eq!(
+            api_state.terminated.is_none(),
+            (policy, code) == ("OnFailure", 0),
+            "{policy} {code}"
+        );
     }
 }
 
 #[test]
 fn probe_failures_in_first_period_are_ignored() {
     let probe = json!({"tcpSocket": {"port": 1}, "periodSeconds": 5});
-    let container: Container = piecework_codec::from_value(json!({"name": "a", "startupProbe": probe, "readinessProbe": probe})).unwrap();
+    let container: Container = piecework_codec::from_value(
+        json!({"name": "a", "startupProbe": probe, "readinessProbe": probe}),
+    )
+    .unwrap();
     let state = with_images(&["a"], vec![running("a", 0, 10)]);
-    for (kind, now, counts) in [(ProbeKind::Startup, 14, false), (ProbeKind::Startup, 15, true), (ProbeKind::Readiness, 10, true)] {
-        assert_eq!(super::probe::may_fail(&container, &state.containers["a"].attempts[&0], kind, at(now)), counts, "{kind:?} {now}");
+    for (kind, now, counts) in [
+        (ProbeKind::Startup, 14, false),
+        (ProbeKind::Startup, 15, true),
+        (ProbeKind::Readiness, 10, true),
+    ] {
+        assert_eq!(
+            super::probe::may_fail(&container, &state.containers["a"].attempts[&0], kind, at(now)),
+            counts,
+            "{kind:?} {now}"
+        );
     }
 }
 
 #[test]
 fn the_first_period_of_a_probe_follows_its_initial_delay() {
     let probe = json!({"tcpSocket": {"port": 1}, "periodSeconds": 5, "initialDelaySeconds": 20});
-    let container: Container = piecework_codec::from_value(json!({"name": "a", "livenessProbe": probe})).unwrap();
+    let container: Container =
+        piecework_codec::from_value(json!({"name": "a", "livenessProbe": probe})).unwrap();
     let state = with_images(&["a"], vec![running("a", 0, 0)]);
-    let counts = |now| super::probe::may_fail(&container, &state.containers["a"].attempts[&0], ProbeKind::Liveness, at(now));
+    let counts = |now| {
+        super::probe::may_fail(
+            &container,
+            &state.containers["a"].attempts[&0],
+            ProbeKind::Liveness,
+            at(now),
+        )
+    };
     assert_eq!([20, 25].map(counts), [false, true]);
 }
 
 #[test]
 fn reports_deadline_exceeded_regardless_of_exit() {
-    let init = json!({"activeDeadlineSeconds": 5, "initContainers": [{"name": "i", "image": "none"}, {"name": "j", "image": "none"}]});
-    let statuses = status(&pod("Never", &["a"], init), &with_images(&[], vec![]), at(9)).init_container_statuses.unwrap();
-    let codes: Vec<Option<i32>> = statuses.into_iter().map(|status| Some(status.state?.terminated?.exit_code)).collect();
+    let init = json!({
+        "activeDeadlineSeconds": 5,
+        "initContainers": [{"name": "i", "image": "none"}, {"name": "j", "image": "none"}],
+    });
+    let statuses = status(&pod("Never", &["a"], init), &with_images(&[], vec![]), at(9))
+        .init_container_statuses
+        .unwrap();
+    let codes: Vec<Option<i32>> =
+        statuses.into_iter().map(|status| Some(status.state?.terminated?.exit_code)).collect();
     assert_eq!(codes, [Some(137), None]);
 
     let mut deleted = pod("Never", &["a"], json!({"activeDeadlineSeconds": 5}));
-    deleted.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(30)));
+    deleted.metadata.deletion_timestamp =
+        Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(30)));
     for (exit_time, reason) in [(4, None), (15, Some("DeadlineExceeded"))] {
-        assert_eq!(status(&deleted, &with_images(&["a"], vec![exited("a", 0, 0, 0, exit_time)]), at(16)).reason.as_deref(), reason);
+        assert_eq!(
+            status(&deleted, &with_images(&["a"], vec![exited("a", 0, 0, 0, exit_time)]), at(16))
+                .reason
+                .as_deref(),
+            reason
+        );
     }
 }
 
 #[test]
 fn post_start_hook_blocks_probes_and_later_containers() {
-    let hooked = json!({"name": "a", "image": "busybox", "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}, "livenessProbe": {"tcpSocket": {"port": 1}}});
-    let pod = pod("Never", &["a"], json!({"containers": [hooked, {"name": "b", "image": "busybox"}]}));
+    let hooked = json!({
+        "name": "a",
+        "image": "busybox",
+        "lifecycle": {"postStart": {"sleep": {"seconds": 1}}},
+        "livenessProbe": {"tcpSocket": {"port": 1}},
+    });
+    let pod =
+        pod("Never", &["a"], json!({"containers": [hooked, {"name": "b", "image": "busybox"}]}));
     let mut state = with_images(&["a", "b"], vec![]);
     assert_eq!(plan(&pod, &state, 1), ["start a"], "the next container waits for the hook");
     let mut start_failed = state.clone();
     let (reason, message) = ("CreateContainerConfigError", String::new());
-    start_failed.apply(Observation::Starting { container: "a".into(), attempt: 0, id: "u_a_0".into() });
-    start_failed.apply(Observation::StartFailed { container: "a".into(), attempt: 0, reason, message, at: at(1) });
-    assert!(plan(&pod, &start_failed, 1).contains(&"start b".to_owned()), "a failed start does not block the next container");
+    start_failed.apply(Observation::Starting {
+        container: "a".into(),
+        attempt: 0,
+        id: "u_a_0".into(),
+    });
+    start_failed.apply(Observation::StartFailed {
+        container: "a".into(),
+        attempt: 0,
+        reason,
+        message,
+        at: at(1),
+    });
+    assert!(
+        plan(&pod, &start_failed, 1).contains(&"start b".to_owned()),
+        "a failed start does not block the next container"
+    );
     state.apply(running("a", 0, 1));
     assert_eq!(plan(&pod, &state, 1), ["post-start a"]);
     let hook = |hook| Observation::PostStart { container: "a".into(), attempt: 0, hook };
     state.apply(hook(HookState::Running));
     assert_eq!(plan(&pod, &state, 1), Vec::<String>::new());
-    assert_eq!(summary(&status(&pod, &state, at(1))), "Pending; a=ContainerCreating r0, b=ContainerCreating r0; ContainersNotReady");
+    assert_eq!(
+        summary(&status(&pod, &state, at(1))),
+        "Pending; a=ContainerCreating r0, b=ContainerCreating r0; ContainersNotReady"
+    );
     let mut failed = state.clone();
     state.apply(hook(HookState::Done));
     assert_eq!(plan(&pod, &state, 2), ["start b", "probe a Liveness"]);
@@ -310,13 +489,38 @@ fn post_start_hook_blocks_probes_and_later_containers() {
 
 #[test]
 fn restart_rules_override_policies() {
-    let rule = |operator: &str, values: Value| json!([{"action": "Restart", "exitCodes": {"operator": operator, "values": values}}]);
+    let rule = |operator: &str, values: Value| {
+        json!([{
+            "action": "Restart",
+            "exitCodes": {"operator": operator, "values": values},
+        }])
+    };
     // (Pod policy, container policy and rules, exit code, expected outcome)
     let cases = [
-        ("Never", json!({"restartPolicy": "Never", "restartPolicyRules": rule("In", json!([42]))}), 42, "restart"),
-        ("Never", json!({"restartPolicy": "Never", "restartPolicyRules": rule("In", json!([42]))}), 1, "Failed"),
-        ("Never", json!({"restartPolicy": "Never", "restartPolicyRules": rule("NotIn", json!([0, 3]))}), 1, "restart"),
-        ("Never", json!({"restartPolicy": "Never", "restartPolicyRules": rule("NotIn", json!([0, 3]))}), 3, "Failed"),
+        (
+            "Never",
+            json!({"restartPolicy": "Never", "restartPolicyRules": rule("In", json!([42]))}),
+            42,
+            "restart",
+        ),
+        (
+            "Never",
+            json!({"restartPolicy": "Never", "restartPolicyRules": rule("In", json!([42]))}),
+            1,
+            "Failed",
+        ),
+        (
+            "Never",
+            json!({"restartPolicy": "Never", "restartPolicyRules": rule("NotIn", json!([0, 3]))}),
+            1,
+            "restart",
+        ),
+        (
+            "Never",
+            json!({"restartPolicy": "Never", "restartPolicyRules": rule("NotIn", json!([0, 3]))}),
+            3,
+            "Failed",
+        ),
         ("Never", json!({"restartPolicy": "OnFailure"}), 1, "restart"),
         ("OnFailure", json!({"restartPolicy": "Never"}), 1, "Failed"),
         ("Always", json!({"restartPolicy": "Never"}), 0, "Succeeded"),
@@ -334,31 +538,67 @@ fn restart_rules_override_policies() {
         assert_eq!(actual, expected, "{policy} {extra} {code}");
     }
     // A successful init container is not restarted, even if a rule matches.
-    let container: Container = piecework_codec::from_value(json!({"name": "i", "restartPolicyRules": rule("NotIn", json!([1]))})).unwrap();
+    let container: Container = piecework_codec::from_value(
+        json!({"name": "i", "restartPolicyRules": rule("NotIn", json!([1]))}),
+    )
+    .unwrap();
     let spec = PodSpec { restart_policy: Some("Never".into()), ..PodSpec::default() };
     let restarts = |role, code| Policy::new(&spec, role, &container).restarts(code);
-    assert_eq!((restarts(Role::Init, 0), restarts(Role::Init, 2), restarts(Role::App, 0)), (false, true, true));
+    assert_eq!(
+        (restarts(Role::Init, 0), restarts(Role::Init, 2), restarts(Role::App, 0)),
+        (false, true, true)
+    );
 }
 
 #[test]
 fn termination_resumes_after_agent_restart() {
-    let deletion = json!({"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": 10});
-    let hooked = json!([{"name": "a", "image": "busybox", "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}}]);
+    let deletion =
+        json!({"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": 10});
+    let hooked = json!([{
+        "name": "a",
+        "image": "busybox",
+        "lifecycle": {"preStop": {"sleep": {"seconds": 1}}},
+    }]);
     let pod = pod("Never", &["a"], json!({"metadata": deletion, "containers": hooked}));
-    let mut state = with_images(&["a"], vec![running("a", 0, 0), Observation::StopBegan { at: at(20) }, termination_began("a", None, 20)]);
+    let mut state = with_images(
+        &["a"],
+        vec![
+            running("a", 0, 0),
+            Observation::StopBegan { at: at(20) },
+            termination_began("a", None, 20),
+        ],
+    );
     let restarted = |state: &Observed, now: i64| {
-        let record: Record = serde_json::from_value(serde_json::to_value(Record::from_observed(state)).unwrap()).unwrap();
+        let record: Record =
+            serde_json::from_value(serde_json::to_value(Record::from_observed(state)).unwrap())
+                .unwrap();
         let mut recovered = recover(Some(&pod), None, &Record::default(), at(now));
         recovered.sandbox = state.sandbox.clone();
         recovered.apply(running("a", 0, 0));
         record.restore(&mut recovered);
         recovered
     };
-    state.apply(Observation::PreStop { container: "a".into(), attempt: 0, hook: HookState::Running });
-    assert_eq!(plan(&pod, &restarted(&state, 22), 22), ["pre-stop a", "wake 30"], "an interrupted hook runs again");
+    state.apply(Observation::PreStop {
+        container: "a".into(),
+        attempt: 0,
+        hook: HookState::Running,
+    });
+    assert_eq!(
+        plan(&pod, &restarted(&state, 22), 22),
+        ["pre-stop a", "wake 30"],
+        "an interrupted hook runs again"
+    );
     state.apply(Observation::PreStop { container: "a".into(), attempt: 0, hook: HookState::Done });
-    assert_eq!(plan(&pod, &restarted(&state, 24), 24), ["term a"], "a finished hook does not run again");
+    assert_eq!(
+        plan(&pod, &restarted(&state, 24), 24),
+        ["term a"],
+        "a finished hook does not run again"
+    );
     state.apply(term("a", 24));
-    assert_eq!(plan(&pod, &restarted(&state, 29), 29), ["wake 30"], "no second signal, and the grace period is not reset");
+    assert_eq!(
+        plan(&pod, &restarted(&state, 29), 29),
+        ["wake 30"],
+        "no second signal, and the grace period is not reset"
+    );
     assert_eq!(plan(&pod, &restarted(&state, 30), 30), ["kill a"]);
 }

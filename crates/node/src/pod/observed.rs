@@ -3,14 +3,18 @@
 //! Observations may arrive in any order. The state is monotonic: an exit is final, and a late
 //! observation does not undo a newer one.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::attempt::{Attempt, AttemptState, HookState, Termination};
-use super::forced_restart::ForcedRestart;
-use super::probe::{ProbeResult, ProbeKind, Thresholds};
+use super::{
+    attempt::{Attempt, AttemptState, HookState, Termination},
+    forced_restart::ForcedRestart,
+    probe::{ProbeKind, ProbeResult, Thresholds},
+};
 use crate::limits::MAX_ATTEMPT_HISTORY;
 
 /// Everything known about one Pod on this node.
@@ -310,12 +314,17 @@ impl Observed {
     /// Applies one observation. Late observations do not undo newer ones.
     pub fn apply(&mut self, observation: Observation) {
         match observation {
-            Observation::SandboxCreating => self.sandbox = Sandbox::Creating { failures: self.sandbox.failures() },
+            Observation::SandboxCreating => {
+                self.sandbox = Sandbox::Creating { failures: self.sandbox.failures() }
+            }
             Observation::Checkpoint => self.checkpoint(),
             Observation::HostShutdown { grace } => self.begin_shutdown(grace),
             Observation::SandboxReady { ip, created_at } => {
                 self.sandbox_created_at = Some(created_at);
-                if !matches!(self.sandbox, Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } | Sandbox::Removed) {
+                if !matches!(
+                    self.sandbox,
+                    Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } | Sandbox::Removed
+                ) {
                     self.sandbox = Sandbox::Ready { ip, current: true };
                 }
             }
@@ -324,7 +333,9 @@ impl Observed {
                     self.sandbox = Sandbox::Failed { failures: failures + 1, message, at };
                 }
             }
-            Observation::SandboxRemoving => self.sandbox = Sandbox::Removing { failures: self.sandbox.removal_failures() },
+            Observation::SandboxRemoving => {
+                self.sandbox = Sandbox::Removing { failures: self.sandbox.removal_failures() }
+            }
             Observation::SandboxRemoved => self.sandbox = Sandbox::Removed,
             Observation::SandboxRemoveFailed { at } => {
                 if let Sandbox::Removing { failures } = self.sandbox {
@@ -335,7 +346,9 @@ impl Observed {
                 let image = &mut self.container(container).image;
                 *image = Image::Pulling { failures: image.failures(), stale: false };
             }
-            Observation::ImageReady { container } => self.container(container).image.finish_pull(Image::Ready),
+            Observation::ImageReady { container } => {
+                self.container(container).image.finish_pull(Image::Ready)
+            }
             Observation::ImageChanged { container } => {
                 if let Some(container) = self.containers.get_mut(&container) {
                     // Earlier failures applied to the old image.
@@ -348,14 +361,25 @@ impl Observed {
             }
             Observation::RestartForced { container, cause } => {
                 // Not only the newest: a start in flight is forgotten if it fails.
-                let attempts = self.containers.get_mut(&container).into_iter().flat_map(|entry| entry.attempts.values_mut());
-                for attempt in attempts.filter(|attempt| attempt.is_live() || cause == ForcedRestart::AllContainers) {
+                let attempts = self
+                    .containers
+                    .get_mut(&container)
+                    .into_iter()
+                    .flat_map(|entry| entry.attempts.values_mut());
+                for attempt in attempts
+                    .filter(|attempt| attempt.is_live() || cause == ForcedRestart::AllContainers)
+                {
                     attempt.forced_restart = attempt.forced_restart.max(Some(cause));
                 }
             }
             Observation::ImageFailed { container, reason, message, at } => {
                 let image = &mut self.container(container).image;
-                image.finish_pull(Image::Failed { failures: image.failures() + 1, reason, message, at });
+                image.finish_pull(Image::Failed {
+                    failures: image.failures() + 1,
+                    reason,
+                    message,
+                    at,
+                });
             }
             Observation::Starting { container, attempt, id } => {
                 let container = self.container(container);
@@ -371,11 +395,17 @@ impl Observed {
                 container.record_start_failure(FAILED_MOUNT, message, at);
             }
             Observation::StartFailed { container, attempt, reason, message, at } => {
-                if let (SANDBOX_CHANGED, Sandbox::Ready { current, .. }) = (reason, &mut self.sandbox) {
+                if let (SANDBOX_CHANGED, Sandbox::Ready { current, .. }) =
+                    (reason, &mut self.sandbox)
+                {
                     *current = false;
                 }
                 let container = self.container(container);
-                if container.attempts.get(&attempt).is_some_and(|entry| entry.state == AttemptState::Starting) {
+                if container
+                    .attempts
+                    .get(&attempt)
+                    .is_some_and(|entry| entry.state == AttemptState::Starting)
+                {
                     container.attempts.remove(&attempt);
                     container.record_start_failure(reason, message, at);
                 }
@@ -409,7 +439,9 @@ impl Observed {
             Observation::GraceEnds { at } => self.grace_ends_at = Some(at),
             Observation::TerminationBegan { container, attempt, own_grace_seconds, at } => {
                 if let Some(entry) = self.attempt(container, attempt) {
-                    entry.termination.get_or_insert_with(|| Termination::new(at, own_grace_seconds));
+                    entry
+                        .termination
+                        .get_or_insert_with(|| Termination::new(at, own_grace_seconds));
                 }
             }
             Observation::PreStop { container, attempt, hook } => {
@@ -445,7 +477,10 @@ impl Observed {
         self.checkpoint();
         for attempt in self.attempts_mut().filter(|attempt| attempt.is_live()) {
             // A container that a failed probe or hook is already terminating has failed on its own.
-            attempt.interrupted = attempt.termination.as_ref().is_none_or(|termination| termination.own_grace_seconds.is_none());
+            attempt.interrupted = attempt
+                .termination
+                .as_ref()
+                .is_none_or(|termination| termination.own_grace_seconds.is_none());
         }
     }
 
@@ -455,7 +490,10 @@ impl Observed {
 
     /// Whether the attempt ran in a sandbox that has since been replaced.
     pub fn predates_sandbox(&self, attempt: &Attempt) -> bool {
-        attempt.sandbox_created_at.zip(self.sandbox_created_at).is_some_and(|(own, current)| own != current)
+        attempt
+            .sandbox_created_at
+            .zip(self.sandbox_created_at)
+            .is_some_and(|(own, current)| own != current)
     }
 
     fn container(&mut self, name: String) -> &mut Container {
@@ -508,19 +546,30 @@ impl Image {
 
     /// Records the result of a pull, unless the image changed in the meantime.
     fn finish_pull(&mut self, result: Image) {
-        *self = if matches!(*self, Image::Pulling { stale: true, .. }) { Image::Unknown } else { result };
+        *self = if matches!(*self, Image::Pulling { stale: true, .. }) {
+            Image::Unknown
+        } else {
+            result
+        };
     }
 }
 
 impl Container {
     /// The newest attempt, if its process runs.
     pub fn running(&self) -> Option<(u32, &Attempt)> {
-        self.attempts.last_key_value().filter(|(_, attempt)| attempt.running_since().is_some()).map(|(number, attempt)| (*number, attempt))
+        self.attempts
+            .last_key_value()
+            .filter(|(_, attempt)| attempt.running_since().is_some())
+            .map(|(number, attempt)| (*number, attempt))
     }
 
     /// Returns the latest attempt whose start has completed.
     pub fn newest(&self) -> Option<(u32, &Attempt)> {
-        self.attempts.iter().rev().find(|(_, attempt)| attempt.state != AttemptState::Starting).map(|(number, attempt)| (*number, attempt))
+        self.attempts
+            .iter()
+            .rev()
+            .find(|(_, attempt)| attempt.state != AttemptState::Starting)
+            .map(|(number, attempt)| (*number, attempt))
     }
 
     /// The attempt before `number`.
@@ -529,11 +578,19 @@ impl Container {
     }
 
     fn record_start_failure(&mut self, reason: &'static str, message: String, at: Timestamp) {
-        let failures = self.start_failure.as_ref().map_or(0, |start_failure| start_failure.failures) + 1;
+        let failures =
+            self.start_failure.as_ref().map_or(0, |start_failure| start_failure.failures) + 1;
         self.start_failure = Some(StartFailure { failures, reason, message, at });
     }
 
-    fn update_state(&mut self, number: u32, id: String, image: String, image_id: String, state: AttemptState) {
+    fn update_state(
+        &mut self,
+        number: u32,
+        id: String,
+        image: String,
+        image_id: String,
+        state: AttemptState,
+    ) {
         let entry = self.attempts.entry(number).or_insert_with(|| Attempt::starting(id.clone()));
         if state.rank() > entry.state.rank() {
             entry.state = state;

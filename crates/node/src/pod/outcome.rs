@@ -5,13 +5,19 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_runtime::Exit;
 
-use super::attempt::{AttemptState, HookState};
-use super::observed::{Container, PodEviction, FAILED_MOUNT, Observation, Observed, StartFailure, Rejection, VolumeState};
-use super::spec::{self, Policy, Role};
-use super::{forced_restart, initialization};
+use super::{
+    attempt::{AttemptState, HookState},
+    forced_restart, initialization,
+    observed::{
+        Container, FAILED_MOUNT, Observation, Observed, PodEviction, Rejection, StartFailure,
+        VolumeState,
+    },
+    spec::{self, Policy, Role},
+};
 use crate::limits::{
-    BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS,
-    MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS, PULL_ERROR_SECONDS,
+    BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS,
+    MISSING_RETRY_SECONDS, MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS,
+    PULL_ERROR_SECONDS,
 };
 
 /// Upstream's message, which clients match on.
@@ -73,10 +79,16 @@ pub fn stop_reason(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Sto
     if spec::is_deleted(pod) {
         return Some(StopReason::Deleted);
     }
-    if observed.deadline_exceeded || spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| deadline <= now) {
+    if observed.deadline_exceeded
+        || spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| deadline <= now)
+    {
         return Some(StopReason::Deadline);
     }
-    let finished = pod.spec.as_ref().and_then(|pod_spec| natural_outcome(pod_spec, observed)).map(|_| StopReason::Finished);
+    let finished = pod
+        .spec
+        .as_ref()
+        .and_then(|pod_spec| natural_outcome(pod_spec, observed))
+        .map(|_| StopReason::Finished);
     finished.or(observed.shutdown_grace.map(|_| StopReason::HostShutdown))
 }
 
@@ -88,21 +100,32 @@ pub fn final_outcome(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<O
     }
     let stop = stop_reason(pod, observed, now);
     if let Some(StopReason::Rejected(Rejection { reason, message })) = stop {
-        return Some(Outcome { succeeded: false, reason: Some(reason), message: Some(format!("Pod was rejected: {message}")) });
+        return Some(Outcome {
+            succeeded: false,
+            reason: Some(reason),
+            message: Some(format!("Pod was rejected: {message}")),
+        });
     }
     let natural = natural_outcome(pod_spec, observed);
     // Exit times are unreliable if the clock moved backwards.
     let overran = spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| {
-        (observed.deadline_exceeded && now < deadline) || last_exit(pod_spec, observed).is_some_and(|last| last > deadline)
+        (observed.deadline_exceeded && now < deadline)
+            || last_exit(pod_spec, observed).is_some_and(|last| last > deadline)
     });
     // An exceeded deadline takes precedence over deletion.
-    match stop.map(|stop| if stop == StopReason::Deleted && overran { StopReason::Deadline } else { stop }) {
+    match stop.map(
+        |stop| if stop == StopReason::Deleted && overran { StopReason::Deadline } else { stop },
+    ) {
         Some(StopReason::Deadline) => {
             // If all containers exited before the deadline, the Pod finished normally, however late
             // that is observed.
             match natural {
                 Some(outcome) if !overran => Some(outcome),
-                _ => Some(Outcome { succeeded: false, reason: Some("DeadlineExceeded".into()), message: Some(DEADLINE_MESSAGE.into()) }),
+                _ => Some(Outcome {
+                    succeeded: false,
+                    reason: Some("DeadlineExceeded".into()),
+                    message: Some(DEADLINE_MESSAGE.into()),
+                }),
             }
         }
         Some(StopReason::Evicted) => {
@@ -111,7 +134,10 @@ pub fn final_outcome(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<O
         }
         Some(StopReason::Finished | StopReason::HostShutdown) | None => natural,
         Some(_) => {
-            let succeeded = pod_spec.containers.iter().all(|container| last_code(observed, &container.name) == Some(0));
+            let succeeded = pod_spec
+                .containers
+                .iter()
+                .all(|container| last_code(observed, &container.name) == Some(0));
             Some(Outcome { succeeded, reason: None, message: None })
         }
     }
@@ -120,7 +146,8 @@ pub fn final_outcome(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<O
 /// Returns the observations for an eviction request. Under node pressure, a Pod that already has a
 /// result keeps it and only loses its volumes.
 pub fn on_eviction(pod: &Pod, observed: &Observed, evicted: PodEviction) -> Vec<Observation> {
-    let has_result = observed.deadline_exceeded || pod.spec.as_ref().and_then(|pod_spec| natural_outcome(pod_spec, observed)).is_some();
+    let has_result = observed.deadline_exceeded
+        || pod.spec.as_ref().and_then(|pod_spec| natural_outcome(pod_spec, observed)).is_some();
     let is_done = evicted.by_pressure && has_result;
     let remove_volumes = Observation::Volumes(VolumeState::RemovalRequested);
     if is_done { vec![remove_volumes] } else { vec![remove_volumes, Observation::Evicted(evicted)] }
@@ -132,16 +159,22 @@ pub fn on_eviction(pod: &Pod, observed: &Observed, evicted: PodEviction) -> Vec<
 pub fn natural_outcome(pod_spec: &PodSpec, observed: &Observed) -> Option<Outcome> {
     let failed = Outcome { succeeded: false, reason: None, message: None };
     if failed_by_shutdown(pod_spec, observed) {
-        return Some(Outcome { succeeded: false, reason: Some(SHUTDOWN_REASON.into()), message: Some(SHUTDOWN_MESSAGE.into()) });
+        return Some(Outcome {
+            succeeded: false,
+            reason: Some(SHUTDOWN_REASON.into()),
+            message: Some(SHUTDOWN_MESSAGE.into()),
+        });
     }
     // Several exits can be observed at once, for example after an agent restart.
     if observed.stopping_since.is_none()
-        && last_exit(pod_spec, observed).is_some_and(|last| forced_restart::is_triggered_before(pod_spec, observed, last))
+        && last_exit(pod_spec, observed)
+            .is_some_and(|last| forced_restart::is_triggered_before(pod_spec, observed, last))
     {
         return None;
     }
     if let Some((role, container)) = initialization::current(pod_spec, observed) {
-        let next = next(Policy::new(pod_spec, role, container), observed.containers.get(&container.name));
+        let next =
+            next(Policy::new(pod_spec, role, container), observed.containers.get(&container.name));
         return match next {
             Next::Finished(exit) if role == Role::Init && exit.exit_code != 0 => Some(failed),
             _ => None,
@@ -149,7 +182,10 @@ pub fn natural_outcome(pod_spec: &PodSpec, observed: &Observed) -> Option<Outcom
     }
     let mut succeeded = true;
     for container in &pod_spec.containers {
-        match next(Policy::new(pod_spec, Role::App, container), observed.containers.get(&container.name)) {
+        match next(
+            Policy::new(pod_spec, Role::App, container),
+            observed.containers.get(&container.name),
+        ) {
             Next::Finished(exit) => succeeded &= exit.exit_code == 0,
             _ => return None,
         }
@@ -162,7 +198,10 @@ fn failed_by_shutdown(pod_spec: &PodSpec, observed: &Observed) -> bool {
     spec::roles(pod_spec).any(|(role, container)| {
         let state = observed.containers.get(&container.name);
         state.and_then(Container::newest).is_some_and(|(_, attempt)| attempt.interrupted)
-            && matches!(next(Policy::new(pod_spec, role, container), state), Next::Finished(exit) if exit.exit_code != 0)
+            && matches!(
+                next(Policy::new(pod_spec, role, container), state),
+                Next::Finished(exit) if exit.exit_code != 0
+            )
     })
 }
 
@@ -177,9 +216,11 @@ fn last_code(observed: &Observed, name: &str) -> Option<i32> {
 fn last_exit(pod_spec: &PodSpec, observed: &Observed) -> Option<Timestamp> {
     spec::roles(pod_spec)
         .filter(|(role, _)| *role != Role::Sidecar)
-        .filter_map(|(_, container)| match &observed.containers.get(&container.name)?.newest()?.1.state {
-            AttemptState::Exited(exit) => Some(exit.finished_at),
-            _ => None,
+        .filter_map(|(_, container)| {
+            match &observed.containers.get(&container.name)?.newest()?.1.state {
+                AttemptState::Exited(exit) => Some(exit.finished_at),
+                _ => None,
+            }
         })
         .max()
 }
@@ -192,7 +233,10 @@ pub fn next(policy: Policy<'_>, container: Option<&Container>) -> Next {
     match &attempt.state {
         AttemptState::Starting | AttemptState::Running { .. } => Next::Live,
         AttemptState::Exited(exit) => {
-            let killed = attempt.termination.as_ref().is_some_and(|termination| termination.own_grace_seconds.is_some());
+            let killed = attempt
+                .termination
+                .as_ref()
+                .is_some_and(|termination| termination.own_grace_seconds.is_some());
             // A hook also fails if its container just exited successfully. As in the kubelet, the
             // exit code decides in that case.
             let restarts = if killed && attempt.post_start != HookState::Failed {
@@ -204,7 +248,8 @@ pub fn next(policy: Policy<'_>, container: Option<&Container>) -> Next {
                 return Next::Finished(exit.clone());
             }
             let delay_seconds = if attempt.interrupted { 0 } else { restart_delay(container) };
-            let not_before = (delay_seconds > 0).then(|| add_seconds(exit.finished_at, delay_seconds));
+            let not_before =
+                (delay_seconds > 0).then(|| add_seconds(exit.finished_at, delay_seconds));
             Next::Start { attempt: number + 1, not_before, delay_seconds }
         }
     }
@@ -216,17 +261,24 @@ fn restart_delay(container: &Container) -> i64 {
     let mut restarts: u32 = 0;
     for attempt in container.attempts.values() {
         if let AttemptState::Exited(exit) = &attempt.state {
-            let run_seconds = exit.started_at.map_or(0, |started| exit.finished_at.duration_since(started).as_secs());
+            let run_seconds = exit
+                .started_at
+                .map_or(0, |started| exit.finished_at.duration_since(started).as_secs());
             restarts = if run_seconds >= BACKOFF_RESET_SECONDS { 1 } else { restarts + 1 };
         }
     }
     // Only the first restart is immediate.
-    if restarts <= 1 { 0 } else { backoff_seconds(restarts - 1, BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS) }
+    if restarts <= 1 {
+        0
+    } else {
+        backoff_seconds(restarts - 1, BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS)
+    }
 }
 
 /// Delay after the n-th failure in a row (n from 1): `base`, doubling, at most `cap`.
 pub fn backoff_seconds(failures: u32, base: i64, cap: i64) -> i64 {
-    let doubled = base.saturating_mul(1_i64.checked_shl(failures.saturating_sub(1).min(40)).unwrap_or(i64::MAX));
+    let doubled = base
+        .saturating_mul(1_i64.checked_shl(failures.saturating_sub(1).min(40)).unwrap_or(i64::MAX));
     doubled.min(cap)
 }
 
@@ -238,7 +290,8 @@ pub fn retry_at(at: Timestamp, failures: u32, base: i64, cap: i64) -> Timestamp 
 
 /// Returns when to retry a container that could not be created.
 pub fn start_retry_at(pod_spec: &PodSpec, container: &str, failure: &StartFailure) -> Timestamp {
-    let has_claim = || pod_spec.volumes.iter().flatten().any(piecework_api::volume_binding::is_claim);
+    let has_claim =
+        || pod_spec.volumes.iter().flatten().any(piecework_api::volume_binding::is_claim);
     let (base, cap) = match failure.reason {
         FAILED_MOUNT if has_claim() => (MOUNT_BACKOFF_BASE_SECONDS, CLAIM_BACKOFF_CAP_SECONDS),
         FAILED_MOUNT => (MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS),

@@ -14,7 +14,9 @@ pub fn differs(pod: &Pod, new: &PodStatus) -> bool {
     let set_fields = |status: &PodStatus| (status.phase.is_some(), status.start_time.is_some());
     match &pod.status {
         // The agent always sets both.
-        Some(old) if set_fields(old) == set_fields(new) && old.phase == new.phase => status_patch(pod, new).is_some(),
+        Some(old) if set_fields(old) == set_fields(new) && old.phase == new.phase => {
+            status_patch(pod, new).is_some()
+        }
         _ => true,
     }
 }
@@ -32,7 +34,8 @@ pub fn status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
         if current.as_ref() == Some(&value) {
             continue;
         }
-        let order = (key == "conditions").then(|| element_order(current.as_ref(), &value)).flatten();
+        let order =
+            (key == "conditions").then(|| element_order(current.as_ref(), &value)).flatten();
         match (key.as_str(), &mut value) {
             ("conditions", Value::Array(conditions)) => {
                 keep_changed(conditions, current.as_ref());
@@ -41,7 +44,9 @@ pub fn status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
                 }
                 changed.extend(order.map(|order| ("$setElementOrder/conditions", order)));
             }
-            (list, Value::Array(items)) if REPLACED_LISTS.contains(&list) && current.is_some() => items.push(json!({"$patch": "replace"})),
+            (list, Value::Array(items)) if REPLACED_LISTS.contains(&list) && current.is_some() => {
+                items.push(json!({"$patch": "replace"}))
+            }
             _ => {}
         }
         changed.insert(key, value);
@@ -58,7 +63,9 @@ fn keep_changed(conditions: &mut Vec<Value>, current: Option<&Value>) {
         if old == Some(condition) {
             return false;
         }
-        if let (Some(fields), Some(old)) = (condition.as_object_mut(), old.and_then(Value::as_object)) {
+        if let (Some(fields), Some(old)) =
+            (condition.as_object_mut(), old.and_then(Value::as_object))
+        {
             for key in old.keys() {
                 fields.get_or_insert_with(key.clone(), Value::default);
             }
@@ -71,7 +78,11 @@ fn keep_changed(conditions: &mut Vec<Value>, current: Option<&Value>) {
 /// the wrong order.
 fn element_order(current: Option<&Value>, desired: &Value) -> Option<Value> {
     let types = |list: Option<&Value>| -> Vec<Value> {
-        list.and_then(Value::as_array).into_iter().flatten().map(|condition| condition["type"].clone()).collect()
+        list.and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .map(|condition| condition["type"].clone())
+            .collect()
     };
     let (mut merged, desired) = (types(current), types(Some(desired)));
     let new: Vec<Value> = desired.iter().filter(|type_| !merged.contains(type_)).cloned().collect();

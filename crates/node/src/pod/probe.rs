@@ -70,7 +70,10 @@ impl From<&Probe> for Thresholds {
     fn from(probe: &Probe) -> Self {
         Thresholds {
             success: probe.success_threshold.unwrap_or(1).max(1),
-            failure: probe.failure_threshold.filter(|failures| *failures > 0).unwrap_or(DEFAULT_FAILURE_THRESHOLD),
+            failure: probe
+                .failure_threshold
+                .filter(|failures| *failures > 0)
+                .unwrap_or(DEFAULT_FAILURE_THRESHOLD),
         }
     }
 }
@@ -129,13 +132,20 @@ pub fn timeout(probe: &Probe) -> SignedDuration {
 }
 
 /// Returns when the probe is next due, or `None` if it is in flight, blocked or finished.
-pub fn next(container: &Container, attempt: &Attempt, kind: ProbeKind, stopping: bool) -> Option<Timestamp> {
+pub fn next(
+    container: &Container,
+    attempt: &Attempt,
+    kind: ProbeKind,
+    stopping: bool,
+) -> Option<Timestamp> {
     let probe = get(container, kind)?;
     let started_at = attempt.running_since()?;
     let record = attempt.probes.get(&kind);
     // Only readiness probes run during termination.
     let terminating = stopping || attempt.termination.is_some();
-    if record.is_some_and(|record| record.in_flight) || (terminating && kind != ProbeKind::Readiness) {
+    if record.is_some_and(|record| record.in_flight)
+        || (terminating && kind != ProbeKind::Readiness)
+    {
         return None;
     }
     let current = record.and_then(|record| record.verdict);
@@ -149,7 +159,11 @@ pub fn next(container: &Container, attempt: &Attempt, kind: ProbeKind, stopping:
         return None;
     }
     let first = add_seconds(started_at, probe.initial_delay_seconds.unwrap_or(0).max(0));
-    Some(record.and_then(|record| record.began_at).map_or(first, |began| add_seconds(began, period(probe))))
+    Some(
+        record
+            .and_then(|record| record.began_at)
+            .map_or(first, |began| add_seconds(began, period(probe))),
+    )
 }
 
 /// Returns `true` if a failure of a probe that starts at `now` counts.
@@ -158,8 +172,14 @@ pub fn next(container: &Container, attempt: &Attempt, kind: ProbeKind, stopping:
 /// first period are ignored. This gives the container the documented `failureThreshold` periods to
 /// come up.
 pub fn may_fail(container: &Container, attempt: &Attempt, kind: ProbeKind, now: Timestamp) -> bool {
-    let (Some(probe), Some(started_at)) = (get(container, kind), attempt.running_since()) else { return true };
-    kind == ProbeKind::Readiness || add_seconds(add_seconds(started_at, probe.initial_delay_seconds.unwrap_or(0).max(0)), period(probe)) <= now
+    let (Some(probe), Some(started_at)) = (get(container, kind), attempt.running_since()) else {
+        return true;
+    };
+    kind == ProbeKind::Readiness
+        || add_seconds(
+            add_seconds(started_at, probe.initial_delay_seconds.unwrap_or(0).max(0)),
+            period(probe),
+        ) <= now
 }
 
 fn period(probe: &Probe) -> i32 {
@@ -193,7 +213,10 @@ mod tests {
     }
 
     fn running() -> Attempt {
-        Attempt { state: AttemptState::Running { started_at: at(0) }, ..Attempt::starting("id".into()) }
+        Attempt {
+            state: AttemptState::Running { started_at: at(0) },
+            ..Attempt::starting("id".into())
+        }
     }
 
     #[test]
@@ -224,8 +247,11 @@ mod tests {
 
     #[test]
     fn schedules_probes() {
-        let spec = container(json!({"readinessProbe": {"initialDelaySeconds": 5, "periodSeconds": 2}, "livenessProbe": {},
-                                    "startupProbe": {"periodSeconds": 1}}));
+        let spec = container(json!({
+            "readinessProbe": {"initialDelaySeconds": 5, "periodSeconds": 2},
+            "livenessProbe": {},
+            "startupProbe": {"periodSeconds": 1},
+        }));
         let next = |attempt: &Attempt, kind| next(&spec, attempt, kind, false);
         let mut attempt = running();
         assert_eq!(next(&attempt, ProbeKind::Startup), Some(at(0)));
@@ -241,21 +267,35 @@ mod tests {
         probed(&mut attempt, ProbeKind::Startup, ProbeResult::Failure, 0);
         assert_eq!(next(&attempt, ProbeKind::Startup), Some(at(1)));
         probed(&mut attempt, ProbeKind::Startup, ProbeResult::Success, 1);
-        assert_eq!(next(&attempt, ProbeKind::Startup), None, "a startup probe stops after it succeeds");
+        assert_eq!(
+            next(&attempt, ProbeKind::Startup),
+            None,
+            "a startup probe stops after it succeeds"
+        );
         assert_eq!(next(&attempt, ProbeKind::Readiness), Some(at(5)));
         assert_eq!(next(&attempt, ProbeKind::Liveness), Some(at(0)));
         probed(&mut attempt, ProbeKind::Liveness, ProbeResult::Success, 3);
         assert_eq!(next(&attempt, ProbeKind::Liveness), Some(at(13)));
         probed(&mut attempt, ProbeKind::Liveness, ProbeResult::Failure, 13);
         probed(&mut attempt, ProbeKind::Liveness, ProbeResult::Failure, 23);
-        assert_eq!(next(&attempt, ProbeKind::Liveness), None, "a liveness probe stops after it fails");
+        assert_eq!(
+            next(&attempt, ProbeKind::Liveness),
+            None,
+            "a liveness probe stops after it fails"
+        );
         attempt.termination = Some(Termination::new(at(23), Some(30)));
-        assert_eq!(next(&attempt, ProbeKind::Readiness), Some(at(5)), "readiness is still probed during termination");
+        assert_eq!(
+            next(&attempt, ProbeKind::Readiness),
+            Some(at(5)),
+            "readiness is still probed during termination"
+        );
     }
 
     #[test]
     fn probes_wait_for_post_start_hook() {
-        let spec = container(json!({"livenessProbe": {}, "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}));
+        let spec = container(
+            json!({"livenessProbe": {}, "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}),
+        );
         let mut attempt = running();
         assert_eq!(next(&spec, &attempt, ProbeKind::Liveness, false), None);
         attempt.post_start = super::super::attempt::HookState::Done;

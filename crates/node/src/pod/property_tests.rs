@@ -5,21 +5,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::{
+    api::core::v1::{Pod, PodStatus},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, SandboxStatus};
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::attempt::{AttemptState, HookState};
-use super::clock_jump;
-use super::observed::{ImageFailure, Observation, Observed, Sandbox};
-use super::patch::status_patch;
-use super::probe::{ProbeResult, ProbeKind, Thresholds};
-use super::record::Record;
-use super::recovery::recover;
-use super::spec::{self, Role};
-use super::step::{PodAction, step};
+use super::{
+    attempt::{AttemptState, HookState},
+    clock_jump,
+    observed::{ImageFailure, Observation, Observed, Sandbox},
+    patch::status_patch,
+    probe::{ProbeKind, ProbeResult, Thresholds},
+    record::Record,
+    recovery::recover,
+    spec::{self, Role},
+    step::{PodAction, step},
+};
 
 const YEAR: i64 = 365 * 24 * 3600;
 
@@ -41,11 +45,21 @@ fn exit(code: i32, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exi
 fn assert_final_states_kept(pod: &Pod, new: &PodStatus) {
     let policy = pod.spec.as_ref().unwrap().restart_policy.as_deref().unwrap();
     let codes = |status: &PodStatus| -> Vec<Option<i32>> {
-        status.container_statuses.iter().flatten().map(|container| Some(container.state.as_ref()?.terminated.as_ref()?.exit_code)).collect()
+        status
+            .container_statuses
+            .iter()
+            .flatten()
+            .map(|container| Some(container.state.as_ref()?.terminated.as_ref()?.exit_code))
+            .collect()
     };
     for (before, after) in pod.status.iter().flat_map(codes).zip(codes(new)) {
-        let last = before.is_some_and(|code| policy == "Never" || (policy == "OnFailure" && code == 0));
-        assert!(!last || after.is_some(), "container left its final terminated state: {:?} -> {new:?}", pod.status);
+        let last =
+            before.is_some_and(|code| policy == "Never" || (policy == "OnFailure" && code == 0));
+        assert!(
+            !last || after.is_some(),
+            "container left its final terminated state: {:?} -> {new:?}",
+            pod.status
+        );
     }
 }
 
@@ -85,23 +99,38 @@ impl World {
                 container["restartPolicy"] = json!("Always");
             }
             if shape.hooks && role != Role::Init {
-                container["lifecycle"] = json!({"postStart": {"sleep": {"seconds": 1}}, "preStop": {"sleep": {"seconds": 1}}});
+                container["lifecycle"] = json!({
+                    "postStart": {"sleep": {"seconds": 1}},
+                    "preStop": {"sleep": {"seconds": 1}},
+                });
             }
             if shape.probes && role != Role::Init {
-                container["startupProbe"] = json!({"tcpSocket": {"port": 1}, "failureThreshold": 2});
-                container["livenessProbe"] = json!({"tcpSocket": {"port": 1}, "periodSeconds": 3, "terminationGracePeriodSeconds": 5});
-                container["readinessProbe"] = json!({"tcpSocket": {"port": 1}, "initialDelaySeconds": 2});
+                container["startupProbe"] =
+                    json!({"tcpSocket": {"port": 1}, "failureThreshold": 2});
+                container["livenessProbe"] = json!({
+                    "tcpSocket": {"port": 1},
+                    "periodSeconds": 3,
+                    "terminationGracePeriodSeconds": 5,
+                });
+                container["readinessProbe"] =
+                    json!({"tcpSocket": {"port": 1}, "initialDelaySeconds": 2});
             }
             container
         };
         let list = |prefix: &str, count: usize, role: Role| {
             (0..count).map(|index| container(format!("{prefix}{index}"), role)).collect::<Vec<_>>()
         };
-        let init = [list("i", shape.init, Role::Init), list("s", shape.sidecars, Role::Sidecar)].concat();
+        let init =
+            [list("i", shape.init, Role::Init), list("s", shape.sidecars, Role::Sidecar)].concat();
         let pod = piecework_codec::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
-            "spec": {"restartPolicy": policy, "containers": list("c", shape.containers, Role::App), "initContainers": init,
-                     "activeDeadlineSeconds": deadline, "terminationGracePeriodSeconds": 30}
+            "spec": {
+                "restartPolicy": policy,
+                "containers": list("c", shape.containers, Role::App),
+                "initContainers": init,
+                "activeDeadlineSeconds": deadline,
+                "terminationGracePeriodSeconds": 30,
+            },
         }))
         .unwrap();
         let now = Timestamp::from_second(1_700_000_000).unwrap();
@@ -120,7 +149,9 @@ impl World {
     }
 
     fn is_live(&self, container: &str) -> bool {
-        self.runs.iter().any(|((name, _), state)| name == container && matches!(state, ContainerState::Running { .. }))
+        self.runs.iter().any(|((name, _), state)| {
+            name == container && matches!(state, ContainerState::Running { .. })
+        })
     }
 
     /// Runs `step`, checks the invariants and starts the actions. Returns the requested wake-up
@@ -132,49 +163,87 @@ impl World {
             match &action {
                 PodAction::WakeAt(time) => {
                     assert!(*time > self.now, "a wake-up in the past would spin");
-                    assert!(time.duration_since(self.now).as_secs() < 3600, "wake-up is too far away after a clock jump");
+                    assert!(
+                        time.duration_since(self.now).as_secs() < 3600,
+                        "wake-up is too far away after a clock jump"
+                    );
                     wake = Some(*time);
                     continue;
                 }
                 PodAction::StartContainer { container, attempt } => {
                     let pod = self.pod.as_ref().expect("started a container of a removed Pod");
-                    assert!(!spec::is_deleted(pod) && !spec::has_terminated(pod), "started a container of a deleted or finished Pod");
+                    assert!(
+                        !spec::is_deleted(pod) && !spec::has_terminated(pod),
+                        "started a container of a deleted or finished Pod"
+                    );
                     assert!(!self.is_live(container), "two live attempts of one container");
-                    assert!(!self.runs.contains_key(&(container.clone(), *attempt)), "attempt created twice");
+                    assert!(
+                        !self.runs.contains_key(&(container.clone(), *attempt)),
+                        "attempt created twice"
+                    );
                     assert!(!self.in_flight.contains(&action), "start requested twice");
                     let id = format!("{container}_{attempt}");
-                    self.observed.apply(Observation::Starting { container: container.clone(), attempt: *attempt, id });
+                    self.observed.apply(Observation::Starting {
+                        container: container.clone(),
+                        attempt: *attempt,
+                        id,
+                    });
                 }
                 PodAction::BeginStop => {
                     self.observed.apply(Observation::StopBegan { at: self.now });
                     continue;
                 }
                 PodAction::EndGraceAt(at) => {
-                    assert!(self.observed.grace_ends_at.is_none_or(|before| *at < before), "grace period was extended");
+                    assert!(
+                        self.observed.grace_ends_at.is_none_or(|before| *at < before),
+                        "grace period was extended"
+                    );
                     self.observed.apply(Observation::GraceEnds { at: *at });
                     continue;
                 }
                 PodAction::BeginTermination { container, attempt, own_grace_seconds, .. } => {
-                    let (container, attempt, own_grace_seconds) = (container.clone(), *attempt, *own_grace_seconds);
-                    self.observed.apply(Observation::TerminationBegan { container, attempt, own_grace_seconds, at: self.now });
+                    let (container, attempt, own_grace_seconds) =
+                        (container.clone(), *attempt, *own_grace_seconds);
+                    self.observed.apply(Observation::TerminationBegan {
+                        container,
+                        attempt,
+                        own_grace_seconds,
+                        at: self.now,
+                    });
                     continue;
                 }
                 PodAction::RunPostStart { container, attempt, .. } => {
                     assert!(self.is_live(container), "hook requested for a stopped container");
-                    self.observed.apply(Observation::PostStart { container: container.clone(), attempt: *attempt, hook: HookState::Running });
+                    self.observed.apply(Observation::PostStart {
+                        container: container.clone(),
+                        attempt: *attempt,
+                        hook: HookState::Running,
+                    });
                 }
                 PodAction::RunPreStop { container, attempt, .. } => {
-                    self.observed.apply(Observation::PreStop { container: container.clone(), attempt: *attempt, hook: HookState::Running });
+                    self.observed.apply(Observation::PreStop {
+                        container: container.clone(),
+                        attempt: *attempt,
+                        hook: HookState::Running,
+                    });
                 }
                 PodAction::Probe { container, attempt, kind, .. } => {
                     let (container, attempt, kind) = (container.clone(), *attempt, *kind);
-                    self.observed.apply(Observation::ProbeBegan { container, attempt, kind, at: self.now });
+                    self.observed.apply(Observation::ProbeBegan {
+                        container,
+                        attempt,
+                        kind,
+                        at: self.now,
+                    });
                 }
                 PodAction::CreateSandbox => self.observed.apply(Observation::SandboxCreating),
                 PodAction::RemoveSandbox => self.observed.apply(Observation::SandboxRemoving),
-                PodAction::PullImage { container } => self.observed.apply(Observation::ImagePulling { container: container.clone() }),
+                PodAction::PullImage { container } => {
+                    self.observed.apply(Observation::ImagePulling { container: container.clone() })
+                }
                 PodAction::Discard => self.observed.apply(Observation::Discarded),
-                PodAction::Terminate { container, id, .. } | PodAction::Kill { container, id, .. } => {
+                PodAction::Terminate { container, id, .. }
+                | PodAction::Kill { container, id, .. } => {
                     let kill = matches!(action, PodAction::Kill { .. });
                     if !self.signalled.insert((id.clone(), kill)) {
                         continue;
@@ -185,7 +254,14 @@ impl World {
                     }
                 }
                 // Like the worker, allow one write at a time.
-                PodAction::UpdateStatus(_) if self.in_flight.iter().any(|other| matches!(other, PodAction::UpdateStatus(_))) => continue,
+                PodAction::UpdateStatus(_)
+                    if self
+                        .in_flight
+                        .iter()
+                        .any(|other| matches!(other, PodAction::UpdateStatus(_))) =>
+                {
+                    continue;
+                }
                 PodAction::FinalDelete if self.in_flight.contains(&action) => continue,
                 _ => {}
             }
@@ -215,9 +291,14 @@ impl World {
         match action {
             PodAction::CreateSandbox if succeeds => {
                 self.sandbox = true;
-                self.observed.apply(Observation::SandboxReady { ip: Some("10.0.0.1".into()), created_at: at });
+                self.observed.apply(Observation::SandboxReady {
+                    ip: Some("10.0.0.1".into()),
+                    created_at: at,
+                });
             }
-            PodAction::CreateSandbox => self.observed.apply(Observation::SandboxFailed { message: "no".into(), at }),
+            PodAction::CreateSandbox => {
+                self.observed.apply(Observation::SandboxFailed { message: "no".into(), at })
+            }
             PodAction::RemoveSandbox if succeeds => {
                 self.sandbox = false;
                 self.observed.apply(Observation::SandboxRemoved);
@@ -226,25 +307,50 @@ impl World {
                     self.exit_container(&container, attempt, 137);
                 }
             }
-            PodAction::RemoveSandbox => self.observed.apply(Observation::SandboxRemoveFailed { at }),
-            PodAction::PullImage { container } if succeeds => self.observed.apply(Observation::ImageReady { container }),
+            PodAction::RemoveSandbox => {
+                self.observed.apply(Observation::SandboxRemoveFailed { at })
+            }
+            PodAction::PullImage { container } if succeeds => {
+                self.observed.apply(Observation::ImageReady { container })
+            }
             PodAction::PullImage { container } if index.is_multiple_of(2) => {
-                self.observed.apply(Observation::VolumeMissing { container, message: "no".into(), at });
+                self.observed.apply(Observation::VolumeMissing {
+                    container,
+                    message: "no".into(),
+                    at,
+                });
             }
             PodAction::PullImage { container } => {
-                self.observed.apply(Observation::ImageFailed { container, reason: ImageFailure::Pull, message: "no".into(), at });
+                self.observed.apply(Observation::ImageFailed {
+                    container,
+                    reason: ImageFailure::Pull,
+                    message: "no".into(),
+                    at,
+                });
             }
             PodAction::StartContainer { container, attempt } if succeeds => {
                 assert!(self.sandbox, "a container needs a sandbox");
                 assert!(!self.is_live(&container), "two live attempts of one container");
                 let state = ContainerState::Running { started_at: at };
-                assert!(self.runs.insert((container.clone(), attempt), state.clone()).is_none(), "attempt ran twice");
+                assert!(
+                    self.runs.insert((container.clone(), attempt), state.clone()).is_none(),
+                    "attempt ran twice"
+                );
                 self.observe_state(&container, attempt, state);
             }
             PodAction::StartContainer { container, attempt } => {
-                let (reason, message) =
-                    if index.is_multiple_of(2) { ("CreateContainerError", "no") } else { (super::observed::CANCELLED, "") };
-                self.observed.apply(Observation::StartFailed { container, attempt, reason, message: message.into(), at });
+                let (reason, message) = if index.is_multiple_of(2) {
+                    ("CreateContainerError", "no")
+                } else {
+                    (super::observed::CANCELLED, "")
+                };
+                self.observed.apply(Observation::StartFailed {
+                    container,
+                    attempt,
+                    reason,
+                    message: message.into(),
+                    at,
+                });
             }
             PodAction::RunPostStart { container, attempt, id } => {
                 let hook = if succeeds { HookState::Done } else { HookState::Failed };
@@ -262,32 +368,64 @@ impl World {
                 let result = if succeeds { ProbeResult::Success } else { ProbeResult::Failure };
                 let failure = if kind == ProbeKind::Startup { 2 } else { 1 };
                 let thresholds = Thresholds { success: 1, failure };
-                self.observed.apply(Observation::Probed { container, attempt, kind, result, thresholds, at });
+                self.observed.apply(Observation::Probed {
+                    container,
+                    attempt,
+                    kind,
+                    result,
+                    thresholds,
+                    at,
+                });
             }
             PodAction::Terminate { container, attempt, id } => {
                 assert!(self.stop_signalled.insert(id), "stop signal sent twice");
-                self.observed.apply(Observation::TerminateSent { container: container.clone(), attempt, at });
+                self.observed.apply(Observation::TerminateSent {
+                    container: container.clone(),
+                    attempt,
+                    at,
+                });
                 if succeeds {
                     // Some processes exit with 0 on SIGTERM.
-                    self.exit_container(&container, attempt, if index.is_multiple_of(2) { 143 } else { 0 });
+                    self.exit_container(
+                        &container,
+                        attempt,
+                        if index.is_multiple_of(2) { 143 } else { 0 },
+                    );
                 }
             }
             PodAction::Kill { container, attempt, .. } => {
-                self.observed.apply(Observation::KillSent { container: container.clone(), attempt, at });
+                self.observed.apply(Observation::KillSent {
+                    container: container.clone(),
+                    attempt,
+                    at,
+                });
                 self.exit_container(&container, attempt, 137);
             }
             PodAction::UpdateStatus(status) => {
                 if let Some(pod) = self.pod.as_mut().filter(|_| succeeds) {
                     assert_final_states_kept(pod, &status);
-                    assert!(!serde_json::json!(status).to_string().contains(r#""message":"""#), "the server would drop it: {status:?}");
+                    assert!(
+                        !serde_json::json!(status).to_string().contains(r#""message":"""#),
+                        "the server would drop it: {status:?}"
+                    );
                     pod.status = Some(*status.clone());
-                    assert_eq!(status_patch(pod, &status), None, "a written status is not written again");
+                    assert_eq!(
+                        status_patch(pod, &status),
+                        None,
+                        "a written status is not written again"
+                    );
                     let phase = spec::phase(pod).to_owned();
                     if let Some(before) = &self.terminal_phase {
                         assert_eq!(*before, phase, "a terminal phase is final");
                     }
                     if spec::has_terminated(pod) {
-                        assert!(!self.runs.values().any(|state| matches!(state, ContainerState::Running { .. })), "terminal while running");
+                        assert!(
+                            !self
+                                .runs
+                                .values()
+                                .any(|state| matches!(state, ContainerState::Running { .. })),
+                            "terminal while running"
+                        );
                         self.terminal_phase = Some(phase);
                     }
                 }
@@ -307,10 +445,14 @@ impl World {
     fn assert_sidecar_order(&self, container: &str) {
         let (Some(_), Some(deadline)) = (&self.pod, self.observed.grace_ends_at) else { return };
         let Some((_, attempt)) = self.observed.containers[container].running() else { return };
-        let alone = attempt.termination.as_ref().is_some_and(|termination| termination.own_grace_seconds.is_some());
+        let alone = attempt
+            .termination
+            .as_ref()
+            .is_some_and(|termination| termination.own_grace_seconds.is_some());
         if container.starts_with('s') && !alone && self.now < deadline {
             let others = |((name, _), state): (&(String, u32), &ContainerState)| {
-                matches!(state, ContainerState::Running { .. }) && (!name.starts_with('s') || name.as_str() > container)
+                matches!(state, ContainerState::Running { .. })
+                    && (!name.starts_with('s') || name.as_str() > container)
             };
             assert!(!self.runs.iter().any(others), "{container} was signalled too early");
         }
@@ -327,12 +469,18 @@ impl World {
 
     /// Returns `true` if a non-sidecar container is running.
     fn has_running_workload(&self) -> bool {
-        self.runs.iter().any(|((name, _), state)| !name.starts_with('s') && matches!(state, ContainerState::Running { .. }))
+        self.runs.iter().any(|((name, _), state)| {
+            !name.starts_with('s') && matches!(state, ContainerState::Running { .. })
+        })
     }
 
     fn exit_nth(&mut self, index: usize, code: i32) {
-        let live: Vec<(String, u32)> =
-            self.runs.iter().filter(|(_, state)| matches!(state, ContainerState::Running { .. })).map(|(key, _)| key.clone()).collect();
+        let live: Vec<(String, u32)> = self
+            .runs
+            .iter()
+            .filter(|(_, state)| matches!(state, ContainerState::Running { .. }))
+            .map(|(key, _)| key.clone())
+            .collect();
         if let Some((container, attempt)) = live.get(index % live.len().max(1)).cloned() {
             self.exit_container(&container, attempt, code);
         }
@@ -353,7 +501,8 @@ impl World {
     fn delete(&mut self, grace: i64) {
         if let Some(pod) = &mut self.pod {
             if pod.metadata.deletion_timestamp.is_none() {
-                pod.metadata.deletion_timestamp = Some(Time(self.now.saturating_add(SignedDuration::from_secs(grace)).unwrap()));
+                pod.metadata.deletion_timestamp =
+                    Some(Time(self.now.saturating_add(SignedDuration::from_secs(grace)).unwrap()));
             }
             let before = pod.metadata.deletion_grace_period_seconds.unwrap_or(i64::MAX);
             pod.metadata.deletion_grace_period_seconds = Some(grace.min(before));
@@ -367,7 +516,8 @@ impl World {
                 && attempt % 2 == 0
                 && self.sandbox
             {
-                self.runs.insert((container, attempt), ContainerState::Running { started_at: self.now });
+                self.runs
+                    .insert((container, attempt), ContainerState::Running { started_at: self.now });
             }
         }
         let on_disk = self.sandbox.then(|| SandboxStatus {
@@ -380,13 +530,24 @@ impl World {
                 .map(|((name, attempt), state)| {
                     let id = format!("{name}_{attempt}");
                     let (image, image_id) = ("i".into(), "sha256:1".into());
-                    (id.clone(), ContainerStatus { id, name: name.clone(), attempt: *attempt, image, image_id, state: state.clone() })
+                    (
+                        id.clone(),
+                        ContainerStatus {
+                            id,
+                            name: name.clone(),
+                            attempt: *attempt,
+                            image,
+                            image_id,
+                            state: state.clone(),
+                        },
+                    )
                 })
                 .collect(),
         });
         self.signalled.clear();
         let record = Record::from_observed(&self.observed);
-        let restored: Record = serde_json::from_value(serde_json::to_value(&record).unwrap()).unwrap();
+        let restored: Record =
+            serde_json::from_value(serde_json::to_value(&record).unwrap()).unwrap();
         assert_eq!(restored, record);
         self.observed = recover(self.pod.as_ref(), on_disk.as_ref(), &restored, self.now);
     }
@@ -408,8 +569,13 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        12 => (0..8_usize, prop::bool::weighted(0.8)).prop_map(|(index, succeeds)| Event::Complete { index, succeeds }),
-        4 => (0..4_usize, prop_oneof![Just(0), Just(1), Just(137)]).prop_map(|(index, code)| Event::Exit { index, code }),
+        12 => (0..8_usize, prop::bool::weighted(0.8)).prop_map(
+            |(index, succeeds)| Event::Complete { index, succeeds }
+        ),
+        4 => (
+            0..4_usize,
+            prop_oneof![Just(0), Just(1), Just(137)]
+        ).prop_map(|(index, code)| Event::Exit { index, code }),
         1 => (0..40_i64).prop_map(|grace| Event::Delete { grace }),
         1 => Just(Event::ForceDelete),
         4 => (1..400_i64).prop_map(Event::Advance),
@@ -433,7 +599,11 @@ proptest! {
         first_delete in 0..240_usize,
         forced in prop::bool::weighted(0.2),
     ) {
-        let mut world = World::new(policy, Shape { containers, init, sidecars, hooks, probes }, deadline);
+        let mut world = World::new(
+            policy,
+            Shape { containers, init, sidecars, hooks, probes },
+            deadline
+        );
         world.act();
         for (number, event) in events.into_iter().enumerate() {
             match event {
@@ -464,11 +634,22 @@ proptest! {
         }
         prop_assert!(world.pod.is_none(), "the Pod is gone");
         prop_assert!(!world.sandbox && !world.observed.live().any(|_| true), "nothing is left");
-        prop_assert!(world.observed.discarded && matches!(world.observed.sandbox, Sandbox::Removed | Sandbox::Absent));
+        prop_assert!(
+            world.observed.discarded && matches!(
+                world.observed.sandbox,
+                Sandbox::Removed | Sandbox::Absent
+            )
+        );
     }
 
     #[test]
-    fn undisturbed_pod_finishes(containers in 1..4_usize, init in 0..3_usize, sidecars in 0..3_usize, codes in prop::collection::vec(0..2_i32, 12), never: bool) {
+    fn undisturbed_pod_finishes(
+        containers in 1..4_usize,
+        init in 0..3_usize,
+        sidecars in 0..3_usize,
+        codes in prop::collection::vec(0..2_i32, 12),
+        never: bool
+    ) {
         let shape = Shape { containers, init, sidecars, ..Shape::default() };
         let mut world = World::new(if never { "Never" } else { "OnFailure" }, shape, None);
         let mut codes = codes.into_iter();
@@ -510,7 +691,9 @@ proptest! {
                 },
             })
             .collect();
-        let mut shuffled: Vec<(u32, Observation)> = observations.iter().cloned().enumerate().map(|(index, o)| (order[index], o)).collect();
+        let mut shuffled: Vec<(u32, Observation)> = observations.iter().cloned().enumerate().map(
+            |(index, o)| (order[index], o)
+        ).collect();
         shuffled.sort_by_key(|(key, _)| *key);
         let mut one = Observed::new(now);
         observations.into_iter().for_each(|o| one.apply(o));

@@ -6,20 +6,27 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::SandboxStatus;
 use serde_json::json;
 
-use super::forced_restart::ForcedRestart;
-use super::observed::{Observation, Observed};
-use super::record::Record;
-use super::recovery::recover;
-use super::status::status;
-use super::status_tests::{at, exited, observed, pod, running};
-use super::step::{PodAction, step};
+use super::{
+    forced_restart::ForcedRestart,
+    observed::{Observation, Observed},
+    record::Record,
+    recovery::recover,
+    status::status,
+    status_tests::{at, exited, observed, pod, running},
+    step::{PodAction, step},
+};
 
 const SHUTDOWN: Observation = Observation::HostShutdown { grace: SignedDuration::from_secs(20) };
 
 /// The state of a new agent that finds only the record and an empty sandbox.
 fn restart_agent(pod: &Pod, before: &Observed) -> Observed {
     let record: Record = serde_json::from_value(json!(Record::from_observed(before))).unwrap();
-    let sandbox = SandboxStatus { id: "u".into(), ip: None, created_at: before.sandbox_created_at.unwrap(), containers: [].into() };
+    let sandbox = SandboxStatus {
+        id: "u".into(),
+        ip: None,
+        created_at: before.sandbox_created_at.unwrap(),
+        containers: [].into(),
+    };
     recover(Some(pod), Some(&sandbox), &record, at(100))
 }
 
@@ -30,18 +37,35 @@ fn confirm_sandbox(state: &mut Observed, created: i64) {
 
 /// The containers to start next. Every start begins with the image.
 fn next_starts(pod: &Pod, state: &Observed) -> Vec<String> {
-    let name = |action| if let PodAction::PullImage { container } = action { Some(container) } else { None };
+    let name = |action| {
+        if let PodAction::PullImage { container } = action { Some(container) } else { None }
+    };
     step(Some(pod), state, at(100)).into_iter().filter_map(name).collect()
 }
 
 fn pod_with_init(policy: &str) -> Pod {
-    pod(policy, &["a"], json!({"initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}, {"name": "j"}]}))
+    pod(
+        policy,
+        &["a"],
+        json!({
+            "initContainers": [
+                {"name": "i"},
+                {"name": "s", "restartPolicy": "Always"},
+                {"name": "j"}
+            ],
+        }),
+    )
 }
 
 #[test]
 fn exit_code_and_restart_policy_decide_the_outcome() {
     let interrupted = |code| vec![running("a", 0, 0), SHUTDOWN, exited("a", 0, code, 0, 5)];
-    let probe_failed = Observation::TerminationBegan { container: "a".into(), attempt: 0, own_grace_seconds: Some(9), at: at(1) };
+    let probe_failed = Observation::TerminationBegan {
+        container: "a".into(),
+        attempt: 0,
+        own_grace_seconds: Some(9),
+        at: at(1),
+    };
     for (policy, events, phase, disrupted) in [
         ("Never", interrupted(0), "Succeeded", false),
         ("Never", interrupted(75), "Failed", true),
@@ -50,16 +74,33 @@ fn exit_code_and_restart_policy_decide_the_outcome() {
         ("Always", interrupted(0), "Running", false),
         ("Never", vec![SHUTDOWN], "Pending", false),
         ("Never", vec![exited("a", 0, 1, 0, 1), SHUTDOWN], "Failed", false),
-        ("Never", vec![running("a", 0, 0), probe_failed, SHUTDOWN, exited("a", 0, 1, 0, 5)], "Failed", false),
+        (
+            "Never",
+            vec![running("a", 0, 0), probe_failed, SHUTDOWN, exited("a", 0, 1, 0, 5)],
+            "Failed",
+            false,
+        ),
     ] {
         let (pod, before) = (pod(policy, &["a"], json!({})), observed(events));
         let after = restart_agent(&pod, &before);
         assert!(next_starts(&pod, &before).is_empty(), "{before:?}");
-        assert_eq!(next_starts(&pod, &after).is_empty(), ["Succeeded", "Failed"].contains(&phase), "{after:?}");
+        assert_eq!(
+            next_starts(&pod, &after).is_empty(),
+            ["Succeeded", "Failed"].contains(&phase),
+            "{after:?}"
+        );
         for state in [before, after] {
             let status = status(&pod, &state, at(100));
-            let is_target = status.conditions.unwrap().iter().any(|condition| condition.type_ == "DisruptionTarget");
-            assert_eq!((status.phase.as_deref(), is_target), (Some(phase), disrupted), "{policy} {state:?}");
+            let is_target = status
+                .conditions
+                .unwrap()
+                .iter()
+                .any(|condition| condition.type_ == "DisruptionTarget");
+            assert_eq!(
+                (status.phase.as_deref(), is_target),
+                (Some(phase), disrupted),
+                "{policy} {state:?}"
+            );
         }
     }
 }
@@ -80,13 +121,22 @@ fn the_shorter_grace_period_applies_and_does_not_outlive_the_boot() {
 #[test]
 fn init_containers_rerun_in_order_only_in_a_recreated_sandbox() {
     let pod = pod_with_init("OnFailure");
-    let mut state = observed(vec![exited("i", 0, 0, 0, 1), exited("s", 0, 137, 1, 9), exited("j", 0, 0, 1, 2), exited("a", 0, 137, 2, 9)]);
+    let mut state = observed(vec![
+        exited("i", 0, 0, 0, 1),
+        exited("s", 0, 137, 1, 9),
+        exited("j", 0, 0, 1, 2),
+        exited("a", 0, 137, 2, 9),
+    ]);
     confirm_sandbox(&mut state, 0);
     assert_eq!(next_starts(&pod, &state), ["s", "a"]);
     // The clock went backwards, and the agent crashes right after recreating the sandbox.
     confirm_sandbox(&mut state, -50);
     let mut state = restart_agent(&pod, &state);
-    for (name, event) in [("i", exited("i", 1, 0, 10, 11)), ("s", running("s", 1, 11)), ("j", exited("j", 1, 0, 11, 12))] {
+    for (name, event) in [
+        ("i", exited("i", 1, 0, 10, 11)),
+        ("s", running("s", 1, 11)),
+        ("j", exited("j", 1, 0, 11, 12)),
+    ] {
         confirm_sandbox(&mut state, -50);
         assert_eq!(next_starts(&pod, &state), [name]);
         state.apply(event);
@@ -97,9 +147,12 @@ fn init_containers_rerun_in_order_only_in_a_recreated_sandbox() {
 #[test]
 fn a_recreated_sandbox_does_not_revive_a_finished_pod() {
     let pod = pod_with_init("Never");
-    for (last, phase) in [(vec![exited("j", 0, 1, 1, 2)], "Failed"), (vec![exited("j", 0, 0, 1, 2), exited("a", 0, 0, 2, 3)], "Succeeded")]
-    {
-        let mut state = observed([vec![exited("i", 0, 0, 0, 1), exited("s", 0, 137, 1, 9)], last].concat());
+    for (last, phase) in [
+        (vec![exited("j", 0, 1, 1, 2)], "Failed"),
+        (vec![exited("j", 0, 0, 1, 2), exited("a", 0, 0, 2, 3)], "Succeeded"),
+    ] {
+        let mut state =
+            observed([vec![exited("i", 0, 0, 0, 1), exited("s", 0, 137, 1, 9)], last].concat());
         confirm_sandbox(&mut state, 50);
         assert!(next_starts(&pod, &state).is_empty());
         assert_eq!(status(&pod, &state, at(100)).phase.as_deref(), Some(phase));
@@ -108,19 +161,33 @@ fn a_recreated_sandbox_does_not_revive_a_finished_pod() {
 
 /// Any failure of the sidecar `s` restarts all containers.
 fn pod_with_watchdog(policy: &str, containers: &[&str]) -> Pod {
-    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}}]);
+    let rules = json!([{
+        "action": "RestartAllContainers",
+        "exitCodes": {"operator": "NotIn", "values": [0]},
+    }]);
     pod(
         policy,
         containers,
-        json!({"initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always", "restartPolicyRules": rules}]}),
+        json!({
+            "initContainers": [
+                {"name": "i"},
+                {"name": "s", "restartPolicy": "Always", "restartPolicyRules": rules}
+            ],
+        }),
     )
 }
 
 #[test]
 fn a_sidecar_stopped_by_the_shutdown_does_not_restart_finished_containers() {
     let pod = pod_with_watchdog("OnFailure", &["a", "b"]);
-    let started = vec![exited("i", 0, 0, 0, 1), running("s", 0, 1), running("a", 0, 2), running("b", 0, 2)];
-    let stopped = vec![SHUTDOWN, exited("a", 0, 0, 2, 5), exited("b", 0, 143, 2, 5), exited("s", 0, 143, 1, 6)];
+    let started =
+        vec![exited("i", 0, 0, 0, 1), running("s", 0, 1), running("a", 0, 2), running("b", 0, 2)];
+    let stopped = vec![
+        SHUTDOWN,
+        exited("a", 0, 0, 2, 5),
+        exited("b", 0, 143, 2, 5),
+        exited("s", 0, 143, 1, 6),
+    ];
     let mut state = restart_agent(&pod, &observed([started, stopped].concat()));
     confirm_sandbox(&mut state, 50);
     assert_eq!(next_starts(&pod, &state), ["i"]);
@@ -133,7 +200,11 @@ fn a_sidecar_stopped_by_the_shutdown_does_not_restart_finished_containers() {
 fn a_sidecar_restarts_all_containers_only_if_it_exited_before_the_pod_finished() {
     let pod = pod_with_watchdog("Never", &["a"]);
     for (sidecar_exit, restarts, phase) in [(4, true, "Running"), (6, false, "Failed")] {
-        let state = observed(vec![exited("i", 0, 0, 0, 1), exited("s", 0, 88, 1, sidecar_exit), exited("a", 0, 1, 2, 5)]);
+        let state = observed(vec![
+            exited("i", 0, 0, 0, 1),
+            exited("s", 0, 88, 1, sidecar_exit),
+            exited("a", 0, 1, 2, 5),
+        ]);
         assert_eq!(step(Some(&pod), &state, at(100)).contains(&PodAction::RestartAll), restarts);
         assert_eq!(status(&pod, &state, at(100)).phase.as_deref(), Some(phase));
     }
@@ -142,12 +213,22 @@ fn a_sidecar_restarts_all_containers_only_if_it_exited_before_the_pod_finished()
 #[test]
 fn restarting_all_containers_reruns_init_even_if_a_start_in_flight_fails() {
     let pod = pod_with_watchdog("OnFailure", &["a"]);
-    let mut state = observed(vec![exited("i", 0, 0, 0, 1), exited("a", 0, 1, 2, 3), exited("s", 0, 88, 1, 4)]);
+    let mut state =
+        observed(vec![exited("i", 0, 0, 0, 1), exited("a", 0, 1, 2, 3), exited("s", 0, 88, 1, 4)]);
     state.apply(Observation::Starting { container: "a".into(), attempt: 1, id: "u_a_1".into() });
     for name in ["i", "s", "a"] {
-        state.apply(Observation::RestartForced { container: name.into(), cause: ForcedRestart::AllContainers });
+        state.apply(Observation::RestartForced {
+            container: name.into(),
+            cause: ForcedRestart::AllContainers,
+        });
     }
     let (reason, message) = ("CreateContainerError", String::new());
-    state.apply(Observation::StartFailed { container: "a".into(), attempt: 1, reason, message, at: at(5) });
+    state.apply(Observation::StartFailed {
+        container: "a".into(),
+        attempt: 1,
+        reason,
+        message,
+        at: at(5),
+    });
     assert_eq!(next_starts(&pod, &state), ["i"]);
 }

@@ -10,9 +10,11 @@ use jiff::Timestamp;
 use piecework_runtime::Exit;
 use serde::{Deserialize, Serialize};
 
-use super::attempt::{Attempt, AttemptState, HookState, Termination};
-use super::forced_restart::ForcedRestart;
-use super::observed::{PodEviction, Observation, Observed, VolumeState};
+use super::{
+    attempt::{Attempt, AttemptState, HookState, Termination},
+    forced_restart::ForcedRestart,
+    observed::{Observation, Observed, PodEviction, VolumeState},
+};
 
 /// The persistent state of one Pod. Empty for most Pods.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -65,18 +67,36 @@ impl Checkpoint {
             id: attempt.id.clone(),
             image: attempt.image.clone(),
             image_id: attempt.image_id.clone(),
-            exit: if let AttemptState::Exited(exit) = &attempt.state { Some(exit.clone()) } else { None },
+            exit: if let AttemptState::Exited(exit) = &attempt.state {
+                Some(exit.clone())
+            } else {
+                None
+            },
         })
     }
 
     fn restore(&self, observed: &mut Observed, container: &str, number: u32) {
-        let Checkpoint { sandbox_created_at, interrupted, id, image, image_id, exit } = self.clone();
+        let Checkpoint { sandbox_created_at, interrupted, id, image, image_id, exit } =
+            self.clone();
         let exited = exit.map(AttemptState::Exited);
         if let Some(state) = exited.clone() {
             // A CRI runtime removes containers together with their sandbox.
-            observed.apply(Observation::State { container: container.to_owned(), attempt: number, id, image, image_id, state });
+            observed.apply(Observation::State {
+                container: container.to_owned(),
+                attempt: number,
+                id,
+                image,
+                image_id,
+                state,
+            });
         }
-        let Some(attempt) = observed.containers.get_mut(container).and_then(|entry| entry.attempts.get_mut(&number)) else { return };
+        let Some(attempt) = observed
+            .containers
+            .get_mut(container)
+            .and_then(|entry| entry.attempts.get_mut(&number))
+        else {
+            return;
+        };
         attempt.sandbox_created_at = Some(sandbox_created_at);
         attempt.interrupted = interrupted;
         if let Some(state) = exited {
@@ -103,7 +123,10 @@ impl Record {
         for (name, container) in &observed.containers {
             for (number, attempt) in &container.attempts {
                 let checkpoint = Checkpoint::from_attempt(attempt);
-                if attempt.post_start.is_finished() || attempt.termination.is_some() || attempt.forced_restart.is_some() || checkpoint.is_some()
+                if attempt.post_start.is_finished()
+                    || attempt.termination.is_some()
+                    || attempt.forced_restart.is_some()
+                    || checkpoint.is_some()
                 {
                     let entry = AttemptRecord {
                         post_start: attempt.post_start,
@@ -120,7 +143,10 @@ impl Record {
 
     /// Whether the record holds state that must survive a reboot.
     pub fn needs_sync(&self) -> bool {
-        self.attempts.values().flat_map(BTreeMap::values).any(|attempt| attempt.checkpoint.is_some())
+        self.attempts
+            .values()
+            .flat_map(BTreeMap::values)
+            .any(|attempt| attempt.checkpoint.is_some())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -133,8 +159,12 @@ impl Record {
         observed.stopping_since = self.stopping_since;
         observed.grace_ends_at = self.grace_ends_at;
         observed.deadline_exceeded = self.deadline_exceeded;
-        observed.evicted = self.evicted.clone().map(|message| PodEviction { message, by_pressure: !self.over_own_limit });
-        observed.volumes = if self.evicted.is_some() { VolumeState::RemovalRequested } else { VolumeState::Kept };
+        observed.evicted = self
+            .evicted
+            .clone()
+            .map(|message| PodEviction { message, by_pressure: !self.over_own_limit });
+        observed.volumes =
+            if self.evicted.is_some() { VolumeState::RemovalRequested } else { VolumeState::Kept };
         for (name, attempts) in &self.attempts {
             for (number, entry) in attempts {
                 if let Some(checkpoint) = &entry.checkpoint {
@@ -144,7 +174,10 @@ impl Record {
                 let Some(attempt) = container.attempts.get_mut(number) else { continue };
                 attempt.forced_restart = entry.forced_restart;
                 attempt.post_start = reset_if_unfinished(entry.post_start);
-                attempt.termination = entry.termination.clone().map(|entry| Termination { pre_stop: reset_if_unfinished(entry.pre_stop), ..entry });
+                attempt.termination = entry.termination.clone().map(|entry| Termination {
+                    pre_stop: reset_if_unfinished(entry.pre_stop),
+                    ..entry
+                });
             }
         }
     }
@@ -171,10 +204,17 @@ mod tests {
         for by_pressure in [true, false] {
             let mut observed = restored(&Record::default());
             observed.evicted = Some(PodEviction { message: "m".into(), by_pressure });
-            let decoded: Record = serde_json::from_value(serde_json::to_value(Record::from_observed(&observed)).unwrap()).unwrap();
+            let decoded: Record = serde_json::from_value(
+                serde_json::to_value(Record::from_observed(&observed)).unwrap(),
+            )
+            .unwrap();
             assert_eq!(restored(&decoded).evicted, observed.evicted);
         }
-        let older: Record = serde_json::from_value(json!({"evicted": "m", "attempts": {}})).unwrap();
-        assert_eq!(restored(&older).evicted, Some(PodEviction { message: "m".into(), by_pressure: true }));
+        let older: Record =
+            serde_json::from_value(json!({"evicted": "m", "attempts": {}})).unwrap();
+        assert_eq!(
+            restored(&older).evicted,
+            Some(PodEviction { message: "m".into(), by_pressure: true })
+        );
     }
 }

@@ -8,14 +8,21 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 use piecework_runtime::{Exit, SandboxStatus};
 
-use super::attempt::{Attempt, AttemptState, HookState};
-use super::observed::{PodEviction, Observation, Observed, Sandbox, VolumeState};
-use super::probe::{ProbeKind, ProbeRecord};
-use super::record::Record;
-use super::spec;
+use super::{
+    attempt::{Attempt, AttemptState, HookState},
+    observed::{Observation, Observed, PodEviction, Sandbox, VolumeState},
+    probe::{ProbeKind, ProbeRecord},
+    record::Record,
+    spec,
+};
 
 /// Builds the initial observed state of a Pod.
-pub fn recover(pod: Option<&Pod>, on_disk: Option<&SandboxStatus>, record: &Record, now: Timestamp) -> Observed {
+pub fn recover(
+    pod: Option<&Pod>,
+    on_disk: Option<&SandboxStatus>,
+    record: &Record,
+    now: Timestamp,
+) -> Observed {
     let mut observed = Observed::new(now);
     if let Some(sandbox) = on_disk {
         observed.sandbox = Sandbox::Ready { ip: sandbox.ip.clone(), current: false };
@@ -33,16 +40,25 @@ pub fn recover(pod: Option<&Pod>, on_disk: Option<&SandboxStatus>, record: &Reco
     }
     record.restore(&mut observed);
     let Some(status) = pod.and_then(|pod| pod.status.as_ref()) else { return observed };
-    if let Some(evicted) = reported_eviction(status).filter(|_| !pod.is_some_and(spec::has_terminated)) {
+    if let Some(evicted) =
+        reported_eviction(status).filter(|_| !pod.is_some_and(spec::has_terminated))
+    {
         observed.apply(Observation::Volumes(VolumeState::RemovalRequested));
         observed.apply(Observation::Evicted(evicted));
     }
     for container in spec::container_statuses(status) {
-        let has_post_start = pod.and_then(|pod| spec::find_container(pod, &container.name)).and_then(spec::post_start).is_some();
+        let has_post_start = pod
+            .and_then(|pod| spec::find_container(pod, &container.name))
+            .and_then(spec::post_start)
+            .is_some();
         restore_probes_and_hooks(&mut observed, container, has_post_start, now);
         restore_lost_exits(&mut observed, container, now);
         let Some((attempt, exit)) = reported_attempt(container, now) else { continue };
-        let newest = observed.containers.get(&container.name).and_then(|state| state.attempts.last_key_value()).map(|(number, _)| *number);
+        let newest = observed
+            .containers
+            .get(&container.name)
+            .and_then(|state| state.attempts.last_key_value())
+            .map(|(number, _)| *number);
         if newest.is_none_or(|newest| newest < attempt) {
             observed.apply(Observation::State {
                 container: container.name.clone(),
@@ -60,18 +76,36 @@ pub fn recover(pod: Option<&Pod>, on_disk: Option<&SandboxStatus>, record: &Reco
 /// Recovers a node-pressure eviction from the API status, since a full disk may have prevented
 /// writing the record.
 fn reported_eviction(status: &PodStatus) -> Option<PodEviction> {
-    let target = status.conditions.iter().flatten().find(|condition| condition.type_ == "DisruptionTarget")?;
-    let is_own = target.status == "True" && target.reason.as_deref() == Some("TerminationByKubelet");
-    is_own.then(|| PodEviction { message: target.message.clone().unwrap_or_default(), by_pressure: true })
+    let target = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == "DisruptionTarget")?;
+    let is_own =
+        target.status == "True" && target.reason.as_deref() == Some("TerminationByKubelet");
+    is_own.then(|| PodEviction {
+        message: target.message.clone().unwrap_or_default(),
+        by_pressure: true,
+    })
 }
 
 /// Restores probe and hook results from the API status, so that an agent restart does not make a
 /// container unready.
-fn restore_probes_and_hooks(observed: &mut Observed, status: &ContainerStatus, has_post_start: bool, now: Timestamp) {
+fn restore_probes_and_hooks(
+    observed: &mut Observed,
+    status: &ContainerStatus,
+    has_post_start: bool,
+    now: Timestamp,
+) {
     let id = strip_scheme(status.container_id.as_deref());
     let Some(container) = observed.containers.get_mut(&status.name) else { return };
-    let Some(attempt) = container.attempts.values_mut().find(|attempt| attempt.id == id) else { return };
-    if has_post_start && !attempt.post_start.is_finished() && status.state.as_ref().is_some_and(|state| state.running.is_some()) {
+    let Some(attempt) = container.attempts.values_mut().find(|attempt| attempt.id == id) else {
+        return;
+    };
+    if has_post_start
+        && !attempt.post_start.is_finished()
+        && status.state.as_ref().is_some_and(|state| state.running.is_some())
+    {
         attempt.post_start = HookState::Done;
     }
     if status.started == Some(true) {
@@ -84,9 +118,14 @@ fn restore_probes_and_hooks(observed: &mut Observed, status: &ContainerStatus, h
 /// do not run again.
 fn restore_lost_exits(observed: &mut Observed, status: &ContainerStatus, now: Timestamp) {
     let Some(container) = observed.containers.get_mut(&status.name) else { return };
-    for terminated in [&status.state, &status.last_state].into_iter().flatten().filter_map(|state| state.terminated.as_ref()) {
+    for terminated in [&status.state, &status.last_state]
+        .into_iter()
+        .flatten()
+        .filter_map(|state| state.terminated.as_ref())
+    {
         let id = strip_scheme(terminated.container_id.as_deref());
-        if let Some(Attempt { state: AttemptState::Exited(exit), .. }) = container.attempts.values_mut().find(|attempt| attempt.id == id)
+        if let Some(Attempt { state: AttemptState::Exited(exit), .. }) =
+            container.attempts.values_mut().find(|attempt| attempt.id == id)
             && exit.lost
         {
             *exit = to_exit(terminated, now);
@@ -100,7 +139,11 @@ fn reported_attempt(container: &ContainerStatus, now: Timestamp) -> Option<(u32,
     let attempt = u32::try_from(container.restart_count).ok()?;
     let state = container.state.as_ref();
     let terminated = state.and_then(|state| state.terminated.as_ref()).or_else(|| {
-        container.last_state.as_ref().and_then(|last| last.terminated.as_ref()).filter(|last| last.container_id.as_ref() == Some(id))
+        container
+            .last_state
+            .as_ref()
+            .and_then(|last| last.terminated.as_ref())
+            .filter(|last| last.container_id.as_ref() == Some(id))
     });
     let exit = match terminated {
         Some(terminated) => to_exit(terminated, now),
@@ -110,7 +153,10 @@ fn reported_attempt(container: &ContainerStatus, now: Timestamp) -> Option<(u32,
             oom_killed: false,
             start_error: None,
             lost: true,
-            started_at: state.and_then(|state| state.running.as_ref()).and_then(|running| running.started_at.as_ref()).map(|time| time.0),
+            started_at: state
+                .and_then(|state| state.running.as_ref())
+                .and_then(|running| running.started_at.as_ref())
+                .map(|time| time.0),
             finished_at: now,
             termination_message: String::new(),
         },
@@ -124,7 +170,8 @@ fn to_exit(terminated: &ContainerStateTerminated, now: Timestamp) -> Exit {
         exit_code: terminated.exit_code,
         signal: terminated.signal,
         oom_killed: terminated.reason.as_deref() == Some("OOMKilled"),
-        start_error: (terminated.reason.as_deref() == Some("StartError")).then(|| terminated.message.clone().unwrap_or_default()),
+        start_error: (terminated.reason.as_deref() == Some("StartError"))
+            .then(|| terminated.message.clone().unwrap_or_default()),
         lost: terminated.reason.as_deref() == Some("ContainerStatusUnknown"),
         started_at: terminated.started_at.as_ref().map(|time| time.0),
         finished_at: terminated.finished_at.as_ref().map_or(now, |time| time.0),

@@ -3,10 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use piecework_api::quality_of_service::{RequestAndLimit, QualityOfService};
-use piecework_api::quantity::Quantity;
+use k8s_openapi::{
+    api::core::v1::{Container, PodSpec, ResourceRequirements},
+    apimachinery::pkg::api::resource::Quantity as ApiQuantity,
+};
+use piecework_api::{
+    quality_of_service::{QualityOfService, RequestAndLimit},
+    quantity::Quantity,
+};
 use piecework_runtime::Resources;
 
 use super::spec::{Role, all_containers, init_containers, init_role};
@@ -51,25 +55,40 @@ fn nonzero_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option
 /// Returns the lower of the container's and the Pod's limit, because applications read their own
 /// cgroup to size themselves.
 pub fn effective_limit(spec: &PodSpec, container: &Container, name: &str) -> Option<Quantity> {
-    [&container.resources, &spec.resources].into_iter().filter_map(|resources| nonzero_limit(resources.as_ref(), name)).min()
+    [&container.resources, &spec.resources]
+        .into_iter()
+        .filter_map(|resources| nonzero_limit(resources.as_ref(), name))
+        .min()
 }
 
 /// Computes the QoS class from the Pod-level or container resources.
 pub fn quality_of_service(spec: &PodSpec) -> QualityOfService {
     let requested = |resources: Option<&ResourceRequirements>| {
         let requests = resources.and_then(|resources| resources.requests.as_ref());
-        ["cpu", "memory"].map(|name| RequestAndLimit { request: amount(requests, name), limit: limit(resources, name) })
+        ["cpu", "memory"].map(|name| RequestAndLimit {
+            request: amount(requests, name),
+            limit: limit(resources, name),
+        })
     };
-    QualityOfService::from_resources(requested(spec.resources.as_ref()), all_containers(spec).flat_map(|container| requested(container.resources.as_ref())))
+    QualityOfService::from_resources(
+        requested(spec.resources.as_ref()),
+        all_containers(spec).flat_map(|container| requested(container.resources.as_ref())),
+    )
 }
 
 /// The cgroup values of one container. `node_memory_bytes` scales the OOM score of Burstable Pods.
-pub fn container_resources(spec: &PodSpec, container: &Container, node_memory_bytes: i64) -> Resources {
+pub fn container_resources(
+    spec: &PodSpec,
+    container: &Container,
+    node_memory_bytes: i64,
+) -> Resources {
     let resources = container.resources.as_ref();
     Resources {
         cpu_shares: Some(shares(request(resources, "cpu").map_or(0, |quantity| quantity.milli()))),
-        cpu_quota_micros: effective_limit(spec, container, "cpu").map(|quantity| quota(quantity.milli())),
-        memory_limit_bytes: effective_limit(spec, container, "memory").map(|quantity| quantity.value()),
+        cpu_quota_micros: effective_limit(spec, container, "cpu")
+            .map(|quantity| quota(quantity.milli())),
+        memory_limit_bytes: effective_limit(spec, container, "memory")
+            .map(|quantity| quantity.value()),
         pids_limit: None,
         oom_score_adj: Some(container_oom_score(spec, container, node_memory_bytes)),
     }
@@ -99,7 +118,9 @@ pub fn peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>) -> Opt
 pub fn pod_resources(spec: &PodSpec) -> Resources {
     let pod_limit = |name: &str, unit: fn(Quantity) -> i64| {
         let own = nonzero_limit(spec.resources.as_ref(), name).map(unit);
-        own.or_else(|| peak(spec, |container| nonzero_limit(container.resources.as_ref(), name).map(unit)))
+        own.or_else(|| {
+            peak(spec, |container| nonzero_limit(container.resources.as_ref(), name).map(unit))
+        })
     };
     Resources {
         cpu_shares: Some(shares(pod_requests(spec).cpu_millis)),
@@ -157,7 +178,8 @@ pub fn pod_requests(spec: &PodSpec) -> Requests {
 /// Totals the container requests in the same way as [`peak`].
 fn container_requests(spec: &PodSpec) -> Requests {
     let value_of = |container: &Container| {
-        let requested = |name: &str| request(container.resources.as_ref(), name).unwrap_or_default();
+        let requested =
+            |name: &str| request(container.resources.as_ref(), name).unwrap_or_default();
         Requests {
             cpu_millis: requested("cpu").milli(),
             memory_bytes: requested("memory").value(),
@@ -191,13 +213,16 @@ fn container_oom_score(spec: &PodSpec, container: &Container, node_memory: i64) 
     }
     let class = quality_of_service(spec);
     // Pod-level memory requests beyond the containers' total are split evenly among them.
-    let surplus = request(spec.resources.as_ref(), "memory").map_or(0, |own| own.value() - container_requests(spec).memory_bytes);
+    let surplus = request(spec.resources.as_ref(), "memory")
+        .map_or(0, |own| own.value() - container_requests(spec).memory_bytes);
     let share = surplus.max(0) / all_containers(spec).count().max(1) as i64;
     let score = |container: &Container| {
-        let own = request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
+        let own =
+            request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
         oom_score(class, own.saturating_add(share), node_memory)
     };
-    let sidecar = init_role(container) == Role::Sidecar && init_containers(spec).iter().any(|init| init.name == container.name);
+    let sidecar = init_role(container) == Role::Sidecar
+        && init_containers(spec).iter().any(|init| init.name == container.name);
     let last = spec.containers.iter().map(score).min().filter(|_| sidecar);
     last.map_or(score(container), |last| last.min(score(container)))
 }
@@ -234,18 +259,47 @@ mod tests {
             (json!({}), 2, None, None, 1000),
             (json!({"requests": {"cpu": "100m"}}), 102, None, None, 999),
             (json!({"limits": {"cpu": "500m"}}), 512, Some(50_000), None, 999),
-            (json!({"requests": {"cpu": "1"}, "limits": {"cpu": "500M"}}), 1024, Some(MAX_QUOTA_MICROS), None, 999),
+            (
+                json!({"requests": {"cpu": "1"}, "limits": {"cpu": "500M"}}),
+                1024,
+                Some(MAX_QUOTA_MICROS),
+                None,
+                999,
+            ),
             (json!({"limits": {"cpu": "1m"}}), 2, Some(1000), None, 999),
-            (json!({"limits": {"cpu": "1", "memory": "256Mi"}}), 1024, Some(100_000), Some(256 << 20), -997),
-            (json!({"requests": {"cpu": "1", "memory": "256Mi"}, "limits": {"memory": "512Mi"}}), 1024, None, Some(512 << 20), 750),
+            (
+                json!({"limits": {"cpu": "1", "memory": "256Mi"}}),
+                1024,
+                Some(100_000),
+                Some(256 << 20),
+                -997,
+            ),
+            (
+                json!({"requests": {"cpu": "1", "memory": "256Mi"}, "limits": {"memory": "512Mi"}}),
+                1024,
+                None,
+                Some(512 << 20),
+                750,
+            ),
             (json!({"requests": {"memory": "4Gi"}}), 2, None, None, 3),
-            (json!({"limits": {"cpu": "0.1", "memory": "100M"}}), 102, Some(10_000), Some(100_000_000), -997),
+            (
+                json!({"limits": {"cpu": "0.1", "memory": "100M"}}),
+                102,
+                Some(10_000),
+                Some(100_000_000),
+                -997,
+            ),
         ];
         for (resources, shares, quota, memory, score) in cases {
             let spec = pod(json!([{"name": "a", "resources": resources}]));
             let actual = container_resources(&spec, &spec.containers[0], gibibyte);
             assert_eq!(
-                (actual.cpu_shares, actual.cpu_quota_micros, actual.memory_limit_bytes, actual.oom_score_adj),
+                (
+                    actual.cpu_shares,
+                    actual.cpu_quota_micros,
+                    actual.memory_limit_bytes,
+                    actual.oom_score_adj
+                ),
                 (Some(shares), quota, memory, Some(score)),
                 "{resources}"
             );
@@ -254,16 +308,22 @@ mod tests {
 
     #[test]
     fn node_critical_pods_are_oom_killed_last() {
-        for (class, expected) in [("system-node-critical", -997), ("system-cluster-critical", 1000)] {
+        for (class, expected) in [("system-node-critical", -997), ("system-cluster-critical", 1000)]
+        {
             let mut spec = pod(json!([{"name": "a"}]));
             spec.priority_class_name = Some(class.into());
-            assert_eq!(container_resources(&spec, &spec.containers[0], 1 << 30).oom_score_adj, Some(expected), "{class}");
+            assert_eq!(
+                container_resources(&spec, &spec.containers[0], 1 << 30).oom_score_adj,
+                Some(expected),
+                "{class}"
+            );
         }
     }
 
     #[test]
     fn pod_limits_only_when_every_container_is_limited() {
-        let spec = pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi", "cpu": "1"}}},
+        let spec =
+            pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi", "cpu": "1"}}},
                               {"name": "b", "resources": {"limits": {"memory": "2Mi"}}}]));
         let actual = pod_resources(&spec);
         assert_eq!((actual.memory_limit_bytes, actual.cpu_quota_micros), (Some(3 << 20), None));
@@ -272,8 +332,10 @@ mod tests {
 
     #[test]
     fn pod_limit_includes_sidecars_and_init_peak() {
-        let memory = |amount: &str| json!({"limits": {"memory": amount}, "requests": {"memory": amount}});
-        let container = |name: &str, amount: &str| json!({"name": name, "resources": memory(amount)});
+        let memory =
+            |amount: &str| json!({"limits": {"memory": amount}, "requests": {"memory": amount}});
+        let container =
+            |name: &str, amount: &str| json!({"name": name, "resources": memory(amount)});
         let mut sidecar = container("s", "2Mi");
         sidecar["restartPolicy"] = json!("Always");
         // init containers, app containers, limit of the Pod in MiB
@@ -284,14 +346,23 @@ mod tests {
             (json!([sidecar]), json!([container("a", "1Mi"), container("b", "1Mi")]), 4),
         ];
         for (init, containers, expected) in cases {
-            let spec: PodSpec = piecework_codec::from_value(json!({"initContainers": init, "containers": containers})).unwrap();
+            let spec: PodSpec = piecework_codec::from_value(
+                json!({"initContainers": init, "containers": containers}),
+            )
+            .unwrap();
             assert_eq!(pod_resources(&spec).memory_limit_bytes, Some(expected << 20), "{spec:?}");
         }
-        let spec: PodSpec = piecework_codec::from_value(json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}],
-            "containers": [{"name": "a", "resources": {"requests": {"memory": "512Mi"}}}]}))
+        let spec: PodSpec = piecework_codec::from_value(
+            json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}],
+            "containers": [{"name": "a", "resources": {"requests": {"memory": "512Mi"}}}]}),
+        )
         .unwrap();
-        let value_of = |container: &Container| container_resources(&spec, container, 1 << 30).oom_score_adj;
-        assert_eq!((value_of(&spec.init_containers.as_ref().unwrap()[0]), value_of(&spec.containers[0])), (Some(500), Some(500)));
+        let value_of =
+            |container: &Container| container_resources(&spec, container, 1 << 30).oom_score_adj;
+        assert_eq!(
+            (value_of(&spec.init_containers.as_ref().unwrap()[0]), value_of(&spec.containers[0])),
+            (Some(500), Some(500))
+        );
     }
 
     #[test]
@@ -300,16 +371,44 @@ mod tests {
             (json!([{"name": "a"}]), "BestEffort"),
             (json!([{"name": "a", "resources": {"requests": {"cpu": "0"}}}]), "BestEffort"),
             (json!([{"name": "a", "resources": {"requests": {"cpu": "1"}}}]), "Burstable"),
-            (json!([{"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}}}]), "Guaranteed"),
-            (json!([{"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}}}, {"name": "b"}]), "Burstable"),
             (
-                json!([{"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m", "memory": "1024Mi"}}}]),
+                json!([{"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}}}]),
                 "Guaranteed",
             ),
-            (json!([{"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1m"}}}]), "Burstable"),
+            (
+                json!([
+                    {"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}}},
+                    {"name": "b"}
+                ]),
+                "Burstable",
+            ),
+            (
+                json!([{
+                    "name": "a",
+                    "resources": {
+                        "limits": {"cpu": "1", "memory": "1Gi"},
+                        "requests": {"cpu": "1000m", "memory": "1024Mi"},
+                    },
+                }]),
+                "Guaranteed",
+            ),
+            (
+                json!([{
+                    "name": "a",
+                    "resources": {
+                        "limits": {"cpu": "1", "memory": "1Gi"},
+                        "requests": {"cpu": "1m"},
+                    },
+                }]),
+                "Burstable",
+            ),
         ];
         for (containers, expected) in cases {
-            assert_eq!(quality_of_service(&pod(containers.clone())).as_str(), expected, "{containers}");
+            assert_eq!(
+                quality_of_service(&pod(containers.clone())).as_str(),
+                expected,
+                "{containers}"
+            );
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Accessors for the Pod fields that the state machine needs, with API defaults applied.
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, ContainerStatus, LifecycleHandler, Pod, PodSpec, PodStatus};
-use piecework_api::defaults::TERMINATION_GRACE_PERIOD_SECONDS;
+use k8s_openapi::api::core::v1::{
+    Container, ContainerRestartRule, ContainerStatus, LifecycleHandler, Pod, PodSpec, PodStatus,
+};
 pub use piecework_api::pod::{has_terminated, phase};
-use piecework_api::time::whole_seconds;
+use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::whole_seconds};
 
 /// A `restartPolicy` value (spec/jobs.md 9.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +65,10 @@ impl<'a> Policy<'a> {
             return Policy { policy: RestartPolicy::Never, completes: false, rules: &[] };
         }
         let rules = container.restart_policy_rules.as_deref().unwrap_or_default();
-        let policy = match (container.restart_policy.as_deref(), RestartPolicy::parse(spec.restart_policy.as_deref())) {
+        let policy = match (
+            container.restart_policy.as_deref(),
+            RestartPolicy::parse(spec.restart_policy.as_deref()),
+        ) {
             (Some(own), _) if !own.is_empty() => RestartPolicy::parse(Some(own)),
             // Init containers must finish, so Always means OnFailure.
             (_, RestartPolicy::Always) if role == Role::Init => RestartPolicy::OnFailure,
@@ -172,7 +176,11 @@ pub fn has_container(pod: &Pod, name: &str) -> bool {
 
 /// The statuses of all containers.
 pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
-    let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
+    let lists = [
+        &status.init_container_statuses,
+        &status.container_statuses,
+        &status.ephemeral_container_statuses,
+    ];
     lists.into_iter().flatten().flatten()
 }
 
@@ -183,22 +191,31 @@ pub fn find_container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
 
 /// Returns `true` if the container's `imagePullPolicy` is Always.
 pub fn always_pulls(spec: &PodSpec, name: &str) -> bool {
-    let regular = all_containers(spec).map(|container| (&container.name, &container.image_pull_policy));
-    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| (&container.name, &container.image_pull_policy));
-    regular.chain(ephemeral).any(|(other, policy)| other == name && policy.as_deref() == Some("Always"))
+    let regular =
+        all_containers(spec).map(|container| (&container.name, &container.image_pull_policy));
+    let ephemeral = spec
+        .ephemeral_containers
+        .iter()
+        .flatten()
+        .map(|container| (&container.name, &container.image_pull_policy));
+    regular
+        .chain(ephemeral)
+        .any(|(other, policy)| other == name && policy.as_deref() == Some("Always"))
 }
 
 /// Returns the names of containers whose image differs between two versions of a Pod.
 pub fn changed_images(before: &Pod, after: &Pod) -> Vec<String> {
     let Some(spec) = after.spec.as_ref() else { return Vec::new() };
-    let changed = |container: &&Container| find_container(before, &container.name).is_some_and(|other| other.image != container.image);
+    let changed = |container: &&Container| {
+        find_container(before, &container.name).is_some_and(|other| other.image != container.image)
+    };
     all_containers(spec).filter(changed).map(|container| container.name.clone()).collect()
 }
 
 /// Formats the Pod as `name_namespace(uid)` for messages.
 pub fn display_name(pod: &Pod) -> String {
-    let [name, namespace, uid] =
-        [&pod.metadata.name, &pod.metadata.namespace, &pod.metadata.uid].map(|text| text.as_deref().unwrap_or_default());
+    let [name, namespace, uid] = [&pod.metadata.name, &pod.metadata.namespace, &pod.metadata.uid]
+        .map(|text| text.as_deref().unwrap_or_default());
     format!("{name}_{namespace}({uid})")
 }
 
@@ -213,12 +230,18 @@ pub fn is_deleted(pod: &Pod) -> bool {
 
 /// Returns `terminationGracePeriodSeconds` or its default.
 pub fn own_grace_seconds(pod: &Pod) -> i64 {
-    pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS).max(0)
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.termination_grace_period_seconds)
+        .unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS)
+        .max(0)
 }
 
 /// Returns the grace period from the DELETE request, falling back to the Pod's own.
 pub fn grace(pod: &Pod) -> SignedDuration {
-    SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or_else(|| own_grace_seconds(pod)).max(0))
+    SignedDuration::from_secs(
+        pod.metadata.deletion_grace_period_seconds.unwrap_or_else(|| own_grace_seconds(pod)).max(0),
+    )
 }
 
 /// Returns the start time plus `activeDeadlineSeconds` (spec/jobs.md 9.5).
@@ -227,7 +250,11 @@ pub fn deadline(pod: &Pod, accepted_at: Timestamp) -> Option<Timestamp> {
     start_time(pod, accepted_at).checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-/// `status.startTime`, or the time the agent accepted the Pod, in whole seconds as the API keeps it.
+/// `status.startTime`, or the time the agent accepted the Pod, in whole seconds as the API keeps
+/// it.
 pub fn start_time(pod: &Pod, accepted_at: Timestamp) -> Timestamp {
-    pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or_else(|| whole_seconds(accepted_at), |time| time.0)
+    pod.status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref())
+        .map_or_else(|| whole_seconds(accepted_at), |time| time.0)
 }

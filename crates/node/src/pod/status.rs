@@ -4,16 +4,20 @@
 //! by other components are preserved.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodSpec, PodStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::{
+    api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodSpec, PodStatus},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 
-use super::condition::{self, ConditionUpdate};
-use super::container_status::{RestartStatus, PodContext, container_status, shorten_messages};
-use super::initialization;
-use super::observed::{Observed, Sandbox};
-use super::outcome::{self, Outcome, StopReason};
-use super::resources;
-use super::spec::{self, Policy, Role};
+use super::{
+    condition::{self, ConditionUpdate},
+    container_status::{PodContext, RestartStatus, container_status, shorten_messages},
+    initialization,
+    observed::{Observed, Sandbox},
+    outcome::{self, Outcome, StopReason},
+    resources,
+    spec::{self, Policy, Role},
+};
 use crate::limits::POD_MESSAGES_BYTES;
 
 /// Computes the status that the Pod should have.
@@ -29,7 +33,9 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
 
     let mut new = old.clone();
     new.phase = Some(phase(pod, pod_spec, observed, outcome.as_ref()));
-    if let Some((reason, outcome)) = outcome.as_ref().and_then(|outcome| Some((outcome.reason.clone()?, outcome))) {
+    if let Some((reason, outcome)) =
+        outcome.as_ref().and_then(|outcome| Some((outcome.reason.clone()?, outcome)))
+    {
         new.reason = Some(reason);
         new.message.clone_from(&outcome.message);
     }
@@ -56,7 +62,9 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         // unfinished init container stay waiting.
         let stopped = finished && !live && stop.is_some();
         // As upstream, the first init container is always reported as terminated.
-        let is_final = |container: &Container| stopped && (completed_init == init.len() || init[0].name == container.name);
+        let is_final = |container: &Container| {
+            stopped && (completed_init == init.len() || init[0].name == container.name)
+        };
         let restart = match stop {
             None | Some(StopReason::HostShutdown) => RestartStatus::Pending,
             Some(StopReason::Deadline | StopReason::Evicted) if finished => RestartStatus::Lost,
@@ -69,12 +77,15 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
                 pod: &title,
                 initializing: !init.is_empty(),
                 restart,
-                stopping_since: observed.stopping_since.filter(|_| stop != Some(StopReason::HostShutdown)),
+                stopping_since: observed
+                    .stopping_since
+                    .filter(|_| stop != Some(StopReason::HostShutdown)),
                 finished: is_final(container),
                 now,
             };
-            final_container_status(list, &container.name, terminal)
-                .unwrap_or_else(|| container_status(container, observed.containers.get(&container.name), context))
+            final_container_status(list, &container.name, terminal).unwrap_or_else(|| {
+                container_status(container, observed.containers.get(&container.name), context)
+            })
         };
         let init_statuses: Vec<ContainerStatus> = init
             .iter()
@@ -82,7 +93,8 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
                 let role = spec::init_role(container);
                 let mut status = build(role, container, old.init_container_statuses.as_ref());
                 if role == Role::Init {
-                    let terminated = status.state.as_ref().and_then(|state| state.terminated.as_ref());
+                    let terminated =
+                        status.state.as_ref().and_then(|state| state.terminated.as_ref());
                     status.ready = terminated.is_some_and(|terminated| terminated.exit_code == 0);
                 }
                 status
@@ -96,14 +108,20 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         new.container_statuses = Some(statuses);
         let ephemeral: Vec<ContainerStatus> = spec::ephemeral_containers(pod_spec)
             .map(|(container, _)| {
-                let status = build(Role::Ephemeral, &container, old.ephemeral_container_statuses.as_ref());
+                let status =
+                    build(Role::Ephemeral, &container, old.ephemeral_container_statuses.as_ref());
                 // Ephemeral containers have no readiness.
                 ContainerStatus { ready: false, started: None, ..status }
             })
             .collect();
-        let share = POD_MESSAGES_BYTES / (init.len() + pod_spec.containers.len() + ephemeral.len()).max(1);
+        let share =
+            POD_MESSAGES_BYTES / (init.len() + pod_spec.containers.len() + ephemeral.len()).max(1);
         new.ephemeral_container_statuses = (!ephemeral.is_empty()).then_some(ephemeral);
-        let lists = [&mut new.init_container_statuses, &mut new.container_statuses, &mut new.ephemeral_container_statuses];
+        let lists = [
+            &mut new.init_container_statuses,
+            &mut new.container_statuses,
+            &mut new.ephemeral_container_statuses,
+        ];
         let all = lists.into_iter().flatten().flatten();
         all.for_each(|status| shorten_messages(status, share));
     }
@@ -114,7 +132,11 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
 }
 
 /// The terminated state of a container of a terminal Pod is never rewritten.
-fn final_container_status(list: Option<&Vec<ContainerStatus>>, name: &str, terminal: bool) -> Option<ContainerStatus> {
+fn final_container_status(
+    list: Option<&Vec<ContainerStatus>>,
+    name: &str,
+    terminal: bool,
+) -> Option<ContainerStatus> {
     let existing = list?.iter().find(|status| status.name == name)?;
     (terminal && existing.state.as_ref()?.terminated.is_some()).then(|| existing.clone())
 }
@@ -130,8 +152,11 @@ fn phase(pod: &Pod, pod_spec: &PodSpec, observed: &Observed, outcome: Option<&Ou
         None if spec::phase(pod) == "Running" => "Running",
         None => {
             let was_created = |container: &Container| {
-                let newest = observed.containers.get(&container.name).and_then(|existing| existing.newest());
-                newest.is_some_and(|(_, attempt)| !attempt.is_live() || attempt.has_passed_post_start(container))
+                let newest =
+                    observed.containers.get(&container.name).and_then(|existing| existing.newest());
+                newest.is_some_and(|(_, attempt)| {
+                    !attempt.is_live() || attempt.has_passed_post_start(container)
+                })
             };
             if pod_spec.containers.iter().all(was_created) { "Running" } else { "Pending" }
         }
@@ -141,10 +166,19 @@ fn phase(pod: &Pod, pod_spec: &PodSpec, observed: &Observed, outcome: Option<&Ou
 
 fn pod_ip(pod_spec: &PodSpec, observed: &Observed) -> Option<String> {
     let Sandbox::Ready { ip, .. } = &observed.sandbox else { return None };
-    if pod_spec.host_network == Some(true) { Some(observed.host_ip.to_string()) } else { ip.clone() }
+    if pod_spec.host_network == Some(true) {
+        Some(observed.host_ip.to_string())
+    } else {
+        ip.clone()
+    }
 }
 
-fn condition_updates(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, old: &PodStatus) -> Vec<ConditionUpdate> {
+fn condition_updates(
+    pod_spec: &PodSpec,
+    observed: &Observed,
+    new: &PodStatus,
+    old: &PodStatus,
+) -> Vec<ConditionUpdate> {
     let phase = new.phase.as_deref().unwrap_or_default();
     let terminal_reason = match phase {
         "Succeeded" => Some("PodCompleted"),
@@ -152,17 +186,38 @@ fn condition_updates(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, o
         _ => None,
     };
     let live = observed.live().any(|(_, _, attempt)| attempt.running_since().is_some());
-    let sandbox_up = matches!(observed.sandbox, Sandbox::Ready { .. }) && (terminal_reason.is_none() || live);
-    let ready_to_start = ConditionUpdate { type_: "PodReadyToStartContainers", status: sandbox_up, reason: None, message: None };
+    let sandbox_up =
+        matches!(observed.sandbox, Sandbox::Ready { .. }) && (terminal_reason.is_none() || live);
+    let ready_to_start = ConditionUpdate {
+        type_: "PodReadyToStartContainers",
+        status: sandbox_up,
+        reason: None,
+        message: None,
+    };
 
-    let sidecar =
-        |name: &str| spec::init_containers(pod_spec).iter().any(|existing| existing.name == name && spec::init_role(existing) == Role::Sidecar);
+    let sidecar = |name: &str| {
+        spec::init_containers(pod_spec)
+            .iter()
+            .any(|existing| existing.name == name && spec::init_role(existing) == Role::Sidecar)
+    };
     let init_statuses = new.init_container_statuses.as_deref().unwrap_or_default();
     let reported = init_statuses.len() == spec::init_containers(pod_spec).len();
-    let done = |status: &&ContainerStatus| if sidecar(&status.name) { status.started == Some(true) } else { status.ready };
-    let unfinished: Vec<&str> = init_statuses.iter().filter(|status| !done(status)).map(|status| status.name.as_str()).collect();
-    let init = if initialization::is_complete(pod_spec, observed) || (unfinished.is_empty() && reported) || terminal_reason == Some("PodCompleted") {
-        ConditionUpdate { reason: terminal_reason.filter(|reason| *reason == "PodCompleted"), ..ConditionUpdate::new_true("Initialized") }
+    let done = |status: &&ContainerStatus| {
+        if sidecar(&status.name) { status.started == Some(true) } else { status.ready }
+    };
+    let unfinished: Vec<&str> = init_statuses
+        .iter()
+        .filter(|status| !done(status))
+        .map(|status| status.name.as_str())
+        .collect();
+    let init = if initialization::is_complete(pod_spec, observed)
+        || (unfinished.is_empty() && reported)
+        || terminal_reason == Some("PodCompleted")
+    {
+        ConditionUpdate {
+            reason: terminal_reason.filter(|reason| *reason == "PodCompleted"),
+            ..ConditionUpdate::new_true("Initialized")
+        }
     } else {
         let message = format!("containers with incomplete status: [{}]", unfinished.join(" "));
         ConditionUpdate::new_false("Initialized", "ContainersNotInitialized", Some(message))
@@ -172,36 +227,64 @@ fn condition_updates(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, o
         let mut all = init_statuses.iter().chain(new.container_statuses.iter().flatten());
         all.find(|status| status.name == name).is_none_or(|status| status.ready)
     };
-    let counted = spec::roles(pod_spec).filter(|(role, _)| *role != Role::Init).map(|(_, container)| container.name.as_str());
+    let counted = spec::roles(pod_spec)
+        .filter(|(role, _)| *role != Role::Init)
+        .map(|(_, container)| container.name.as_str());
     let unready: Vec<&str> = counted.filter(|name| !ready_now(name)).collect();
     let ready = |type_| match terminal_reason {
         Some(reason) => ConditionUpdate::new_false(type_, reason, None),
-        None if unready.is_empty() && new.container_statuses.is_some() => ConditionUpdate::new_true(type_),
-        None => ConditionUpdate::new_false(type_, "ContainersNotReady", Some(format!("containers with unready status: [{}]", unready.join(" ")))),
+        None if unready.is_empty() && new.container_statuses.is_some() => {
+            ConditionUpdate::new_true(type_)
+        }
+        None => ConditionUpdate::new_false(
+            type_,
+            "ContainersNotReady",
+            Some(format!("containers with unready status: [{}]", unready.join(" "))),
+        ),
     };
     let containers_ready = ready("ContainersReady");
     let gates = if containers_ready.status { unmet_gates(pod_spec, old) } else { Vec::new() };
-    let pod_ready =
-        if gates.is_empty() { ready("Ready") } else { ConditionUpdate::new_false("Ready", "ReadinessGatesNotReady", Some(gates.join(", "))) };
+    let pod_ready = if gates.is_empty() {
+        ready("Ready")
+    } else {
+        ConditionUpdate::new_false("Ready", "ReadinessGatesNotReady", Some(gates.join(", ")))
+    };
     let mut updates = vec![ready_to_start, init, pod_ready, containers_ready];
-    let scheduled = old.conditions.iter().flatten().any(|condition| condition.type_ == "PodScheduled");
+    let scheduled =
+        old.conditions.iter().flatten().any(|condition| condition.type_ == "PodScheduled");
     if !scheduled {
         // A Pod created with `nodeName` bypassed the scheduler.
         updates.push(ConditionUpdate::new_true("PodScheduled"));
     }
     // An evicted Pod's replacement can be bound here before the Node shows the pressure.
-    if let Some(rejection) = observed.rejection.as_ref().filter(|rejection| rejection.reason == "Evicted" && observed.evicted.is_none()) {
+    if let Some(rejection) = observed
+        .rejection
+        .as_ref()
+        .filter(|rejection| rejection.reason == "Evicted" && observed.evicted.is_none())
+    {
         let (reason, message) = (Some("TerminationByKubelet"), Some(rejection.message.clone()));
-        updates.push(ConditionUpdate { reason, message, ..ConditionUpdate::new_true("DisruptionTarget") });
+        updates.push(ConditionUpdate {
+            reason,
+            message,
+            ..ConditionUpdate::new_true("DisruptionTarget")
+        });
     }
     // Exceeding its own limit is not a disruption: a Job that ignores disruptions would retry the
     // Pod forever.
     if let Some(evicted) = observed.evicted.as_ref().filter(|evicted| evicted.by_pressure) {
         let (reason, message) = (Some("TerminationByKubelet"), Some(evicted.message.clone()));
-        updates.push(ConditionUpdate { reason, message, ..ConditionUpdate::new_true("DisruptionTarget") });
+        updates.push(ConditionUpdate {
+            reason,
+            message,
+            ..ConditionUpdate::new_true("DisruptionTarget")
+        });
     } else if new.reason.as_deref() == Some(outcome::SHUTDOWN_REASON) {
         // Written together with the phase, so a Pod that succeeds or resumes never carries it.
-        updates.push(ConditionUpdate { reason: Some("TerminationByKubelet"), message: new.message.clone(), ..ConditionUpdate::new_true("DisruptionTarget") });
+        updates.push(ConditionUpdate {
+            reason: Some("TerminationByKubelet"),
+            message: new.message.clone(),
+            ..ConditionUpdate::new_true("DisruptionTarget")
+        });
     }
     updates
 }
@@ -214,8 +297,13 @@ fn unmet_gates(pod_spec: &PodSpec, old: &PodStatus) -> Vec<String> {
             let name = &gate.condition_type;
             match old.conditions.iter().flatten().find(|condition| condition.type_ == *name) {
                 Some(condition) if condition.status == "True" => None,
-                Some(condition) => Some(format!("the status of pod readiness gate {name:?} is not \"True\", but {}", condition.status)),
-                None => Some(format!("corresponding condition of pod readiness gate {name:?} does not exist.")),
+                Some(condition) => Some(format!(
+                    "the status of pod readiness gate {name:?} is not \"True\", but {}",
+                    condition.status
+                )),
+                None => Some(format!(
+                    "corresponding condition of pod readiness gate {name:?} does not exist."
+                )),
             }
         })
         .collect()

@@ -6,27 +6,34 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, SandboxStatus};
 use serde_json::{Value, json};
 
-use super::attempt::AttemptState;
-use super::observed::{PodEviction, ImageFailure, Observation, Observed, Rejection, Sandbox, VolumeState};
-use super::outcome::backoff_seconds;
-use super::patch::status_patch;
-use super::record::Record;
-use super::recovery::recover;
-use super::spec::changed_images;
-use super::status::status;
-use super::step::{PodAction, step, step_with_status_delayed};
+use super::{
+    attempt::AttemptState,
+    observed::{ImageFailure, Observation, Observed, PodEviction, Rejection, Sandbox, VolumeState},
+    outcome::backoff_seconds,
+    patch::status_patch,
+    record::Record,
+    recovery::recover,
+    spec::changed_images,
+    status::status,
+    step::{PodAction, step, step_with_status_delayed},
+};
 
 pub(super) fn at(seconds: i64) -> Timestamp {
     Timestamp::from_second(1_700_000_000 + seconds).unwrap()
 }
 
 pub(super) fn pod(policy: &str, containers: &[&str], extra: Value) -> Pod {
-    let containers: Vec<Value> = containers.iter().map(|name| json!({"name": name, "image": "busybox"})).collect();
+    let containers: Vec<Value> =
+        containers.iter().map(|name| json!({"name": name, "image": "busybox"})).collect();
     let mut pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u", "generation": 1},
                          "spec": {"restartPolicy": policy, "containers": containers}});
     for (key, value) in extra.as_object().unwrap() {
         match key.as_str() {
-            "metadata" => value.as_object().unwrap().iter().for_each(|(key, value)| pod["metadata"][key] = value.clone()),
+            "metadata" => value
+                .as_object()
+                .unwrap()
+                .iter()
+                .for_each(|(key, value)| pod["metadata"][key] = value.clone()),
             "status" => pod["status"] = value.clone(),
             _ => pod["spec"][key] = value.clone(),
         }
@@ -49,10 +56,23 @@ pub(super) fn exit(code: i32, started: i64, finished: i64) -> Exit {
 
 pub(super) fn run(container: &str, attempt: u32, state: AttemptState) -> Observation {
     let (image, image_id) = ("docker.io/library/busybox:latest".into(), "sha256:1".into());
-    Observation::State { container: container.into(), attempt, id: format!("u_{container}_{attempt}"), image, image_id, state }
+    Observation::State {
+        container: container.into(),
+        attempt,
+        id: format!("u_{container}_{attempt}"),
+        image,
+        image_id,
+        state,
+    }
 }
 
-pub(super) fn exited(container: &str, attempt: u32, code: i32, started: i64, finished: i64) -> Observation {
+pub(super) fn exited(
+    container: &str,
+    attempt: u32,
+    code: i32,
+    started: i64,
+    finished: i64,
+) -> Observation {
     run(container, attempt, AttemptState::Exited(exit(code, started, finished)))
 }
 
@@ -74,12 +94,15 @@ pub(super) fn summary(status: &PodStatus) -> String {
         let text = match (state.waiting, state.running, state.terminated) {
             (Some(waiting), ..) => waiting.reason.unwrap(),
             (_, Some(_), _) => "running".into(),
-            (.., Some(terminated)) => format!("{}({})", terminated.reason.unwrap(), terminated.exit_code),
+            (.., Some(terminated)) => {
+                format!("{}({})", terminated.reason.unwrap(), terminated.exit_code)
+            }
             _ => "none".into(),
         };
         format!("{}={text} r{}", container.name, container.restart_count)
     });
-    let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready").unwrap();
+    let ready =
+        status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready").unwrap();
     format!(
         "{}; {}; {}",
         status.phase.as_deref().unwrap(),
@@ -91,11 +114,16 @@ pub(super) fn summary(status: &PodStatus) -> String {
 /// An ephemeral container runs once, does not affect the Pod's outcome and stops with the Pod.
 #[test]
 fn ephemeral_container_lifecycle() {
-    let added = json!({"ephemeralContainers": [{"name": "e", "image": "busybox", "targetContainerName": "a"}]});
+    let added = json!({
+        "ephemeralContainers": [{"name": "e", "image": "busybox", "targetContainerName": "a"}],
+    });
     let pod = pod("Never", &["a"], added);
     let plan = |observations: Vec<Observation>| -> Vec<PodAction> {
         let actions = step(Some(&pod), &observed(observations), at(5));
-        actions.into_iter().filter(|action| !matches!(action, PodAction::UpdateStatus(_) | PodAction::WakeAt(_))).collect()
+        actions
+            .into_iter()
+            .filter(|action| !matches!(action, PodAction::UpdateStatus(_) | PodAction::WakeAt(_)))
+            .collect()
     };
     let ready = Observation::ImageReady { container: "e".into() };
     let start = PodAction::StartContainer { container: "e".into(), attempt: 0 };
@@ -105,20 +133,40 @@ fn ephemeral_container_lifecycle() {
     let reported = |observations: Vec<Observation>| {
         let status = status(&pod, &observed(observations), at(5));
         let state = status.ephemeral_container_statuses.as_ref().unwrap()[0].state.clone().unwrap();
-        (summary(&status), state.running.is_some(), state.terminated.map(|terminated| terminated.exit_code))
+        (
+            summary(&status),
+            state.running.is_some(),
+            state.terminated.map(|terminated| terminated.exit_code),
+        )
     };
-    assert_eq!(reported(vec![running("a", 0, 0), exited("e", 0, 1, 1, 2)]), ("Running; a=running r0; True".into(), false, Some(1)));
+    assert_eq!(
+        reported(vec![running("a", 0, 0), exited("e", 0, 1, 1, 2)]),
+        ("Running; a=running r0; True".into(), false, Some(1))
+    );
     // The Pod finishes only after the ephemeral container exits.
-    assert_eq!(reported(vec![exited("a", 0, 0, 0, 1), running("e", 0, 1)]).0, "Running; a=Completed(0) r0; ContainersNotReady");
-    assert!(plan(vec![exited("a", 0, 0, 0, 1), running("e", 0, 1)]).contains(&PodAction::BeginStop));
-    assert_eq!(reported(vec![exited("a", 0, 0, 0, 1), exited("e", 0, 137, 1, 2)]).0, "Succeeded; a=Completed(0) r0; PodCompleted");
+    assert_eq!(
+        reported(vec![exited("a", 0, 0, 0, 1), running("e", 0, 1)]).0,
+        "Running; a=Completed(0) r0; ContainersNotReady"
+    );
+    assert!(
+        plan(vec![exited("a", 0, 0, 0, 1), running("e", 0, 1)]).contains(&PodAction::BeginStop)
+    );
+    assert_eq!(
+        reported(vec![exited("a", 0, 0, 0, 1), exited("e", 0, 137, 1, 2)]).0,
+        "Succeeded; a=Completed(0) r0; PodCompleted"
+    );
 }
 
 #[test]
 fn phases_and_container_states() {
     let failed_pull = |failures: usize, second: i64| {
         (0..failures)
-            .map(|_| Observation::ImageFailed { container: "a".into(), reason: ImageFailure::Pull, message: "no".into(), at: at(second) })
+            .map(|_| Observation::ImageFailed {
+                container: "a".into(),
+                reason: ImageFailure::Pull,
+                message: "no".into(),
+                at: at(second),
+            })
             .collect::<Vec<_>>()
     };
     let mut out_of_memory = exit(137, 0, 1);
@@ -134,8 +182,18 @@ fn phases_and_container_states() {
         ("Never", &["a"], failed_pull(1, 3), "Pending; a=ImagePullBackOff r0; ContainersNotReady"),
         ("Never", &["a"], failed_pull(2, 4), "Pending; a=ErrImagePull r0; ContainersNotReady"),
         ("Never", &["a"], vec![running("a", 0, 0)], "Running; a=running r0; True"),
-        ("Never", &["a", "b"], vec![running("a", 0, 0)], "Pending; a=running r0, b=ContainerCreating r0; ContainersNotReady"),
-        ("Never", &["a"], vec![exited("a", 0, 0, 0, 1)], "Succeeded; a=Completed(0) r0; PodCompleted"),
+        (
+            "Never",
+            &["a", "b"],
+            vec![running("a", 0, 0)],
+            "Pending; a=running r0, b=ContainerCreating r0; ContainersNotReady",
+        ),
+        (
+            "Never",
+            &["a"],
+            vec![exited("a", 0, 0, 0, 1)],
+            "Succeeded; a=Completed(0) r0; PodCompleted",
+        ),
         ("Never", &["a"], vec![exited("a", 0, 3, 0, 1)], "Failed; a=Error(3) r0; PodFailed"),
         (
             "Never",
@@ -146,12 +204,37 @@ fn phases_and_container_states() {
         ("Never", &["a"], terminated(out_of_memory), "Failed; a=OOMKilled(137) r0; PodFailed"),
         ("Never", &["a"], terminated(start_error), "Failed; a=StartError(128) r0; PodFailed"),
         ("Never", &["a"], terminated(lost), "Failed; a=ContainerStatusUnknown(137) r0; PodFailed"),
-        ("OnFailure", &["a"], vec![exited("a", 0, 0, 0, 1)], "Succeeded; a=Completed(0) r0; PodCompleted"),
+        (
+            "OnFailure",
+            &["a"],
+            vec![exited("a", 0, 0, 0, 1)],
+            "Succeeded; a=Completed(0) r0; PodCompleted",
+        ),
         // The first restart is immediate, the second waits.
-        ("OnFailure", &["a"], vec![exited("a", 0, 1, 0, 1)], "Running; a=Error(1) r0; ContainersNotReady"),
-        ("OnFailure", &["a"], vec![exited("a", 0, 1, 0, 1), exited("a", 1, 1, 2, 3)], "Running; a=CrashLoopBackOff r1; ContainersNotReady"),
-        ("OnFailure", &["a"], vec![exited("a", 0, 1, 0, 1), exited("a", 1, 0, 2, 3)], "Succeeded; a=Completed(0) r1; PodCompleted"),
-        ("Always", &["a"], vec![exited("a", 0, 0, 0, 1)], "Running; a=Completed(0) r0; ContainersNotReady"),
+        (
+            "OnFailure",
+            &["a"],
+            vec![exited("a", 0, 1, 0, 1)],
+            "Running; a=Error(1) r0; ContainersNotReady",
+        ),
+        (
+            "OnFailure",
+            &["a"],
+            vec![exited("a", 0, 1, 0, 1), exited("a", 1, 1, 2, 3)],
+            "Running; a=CrashLoopBackOff r1; ContainersNotReady",
+        ),
+        (
+            "OnFailure",
+            &["a"],
+            vec![exited("a", 0, 1, 0, 1), exited("a", 1, 0, 2, 3)],
+            "Succeeded; a=Completed(0) r1; PodCompleted",
+        ),
+        (
+            "Always",
+            &["a"],
+            vec![exited("a", 0, 0, 0, 1)],
+            "Running; a=Completed(0) r0; ContainersNotReady",
+        ),
     ];
     for (policy, containers, observations, expected) in cases {
         let actual = status(&pod(policy, containers, json!({})), &observed(observations), at(5));
@@ -163,20 +246,25 @@ fn phases_and_container_states() {
 #[test]
 fn status_delay_skips_only_non_terminal_updates() {
     let pod = pod("Never", &["a"], json!({}));
-    let cases = [(vec![], false), (vec![running("a", 0, 0)], false), (vec![exited("a", 0, 0, 0, 1)], true)];
+    let cases =
+        [(vec![], false), (vec![running("a", 0, 0)], false), (vec![exited("a", 0, 0, 0, 1)], true)];
     for (observations, reported) in cases {
         let pod_state = observed(observations);
         let mut all = step(Some(&pod), &pod_state, at(5));
         let delayed = step_with_status_delayed(Some(&pod), &pod_state, at(5));
         all.retain(|action| reported || !matches!(action, PodAction::UpdateStatus(_)));
         assert_eq!(delayed, all);
-        assert_eq!(delayed.iter().any(|action| matches!(action, PodAction::UpdateStatus(_))), reported);
+        assert_eq!(
+            delayed.iter().any(|action| matches!(action, PodAction::UpdateStatus(_))),
+            reported
+        );
     }
 }
 
 #[test]
 fn addresses_times_and_conditions() {
-    let actual = status(&pod("Never", &["a"], json!({})), &observed(vec![running("a", 0, 1)]), at(5));
+    let actual =
+        status(&pod("Never", &["a"], json!({})), &observed(vec![running("a", 0, 1)]), at(5));
     assert_eq!(actual.pod_ip.as_deref(), Some("10.0.0.9"));
     assert_eq!(actual.host_ip.as_deref(), Some("127.0.0.1"));
     assert_eq!(actual.start_time.unwrap().0, at(0));
@@ -184,10 +272,20 @@ fn addresses_times_and_conditions() {
     assert_eq!(actual.qos_class.as_deref(), Some("BestEffort"));
     let container = &actual.container_statuses.as_ref().unwrap()[0];
     assert_eq!(container.container_id.as_deref(), Some("piecework://u_a_0"));
-    assert_eq!((container.image.as_str(), container.image_id.as_str()), ("docker.io/library/busybox:latest", "sha256:1"));
-    let types: Vec<(&str, &str)> =
-        actual.conditions.as_ref().unwrap().iter().map(|condition| (condition.type_.as_str(), condition.status.as_str())).collect();
-    let expected = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"].map(|type_| (type_, "True"));
+    assert_eq!(
+        (container.image.as_str(), container.image_id.as_str()),
+        ("docker.io/library/busybox:latest", "sha256:1")
+    );
+    let types: Vec<(&str, &str)> = actual
+        .conditions
+        .as_ref()
+        .unwrap()
+        .iter()
+        .map(|condition| (condition.type_.as_str(), condition.status.as_str()))
+        .collect();
+    let expected =
+        ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"]
+            .map(|type_| (type_, "True"));
     assert_eq!(types, expected);
 }
 
@@ -196,17 +294,30 @@ fn reports_container_resources_mounts_and_messages() {
     let mut pod = pod("Never", &["b", "a"], json!({}));
     let first = &mut pod.spec.as_mut().unwrap().containers[0];
     first.resources = serde_json::from_value(json!({"requests": {"cpu": "1"}})).unwrap();
-    let mounts = json!([{"name": "v", "mountPath": "/v"}, {"name": "w", "mountPath": "/w", "readOnly": true}]);
+    let mounts = json!([
+        {"name": "v", "mountPath": "/v"},
+        {"name": "w", "mountPath": "/w", "readOnly": true}
+    ]);
     first.volume_mounts = serde_json::from_value(mounts).unwrap();
     let mut long_message = exit(0, 0, 1);
     long_message.termination_message = "é".repeat(4000);
-    let pod_state = observed(vec![run("b", 0, AttemptState::Exited(long_message)), running("a", 0, 0)]);
-    let reported = serde_json::to_value(status(&pod, &pod_state, at(5)).container_statuses).unwrap();
+    let pod_state =
+        observed(vec![run("b", 0, AttemptState::Exited(long_message)), running("a", 0, 0)]);
+    let reported =
+        serde_json::to_value(status(&pod, &pod_state, at(5)).container_statuses).unwrap();
     assert_eq!((&reported[0]["name"], &reported[1]["name"]), (&json!("a"), &json!("b")), "by name");
-    assert_eq!((&reported[0]["resources"], &reported[0]["allocatedResources"]), (&json!({}), &Value::Null));
-    assert_eq!((&reported[1]["resources"], &reported[1]["allocatedResources"]), (&json!({"requests": {"cpu": "1"}}), &json!({"cpu": "1"})));
-    let mounts = json!([{"name": "v", "mountPath": "/v"},
-                        {"name": "w", "mountPath": "/w", "readOnly": true, "recursiveReadOnly": "Disabled"}]);
+    assert_eq!(
+        (&reported[0]["resources"], &reported[0]["allocatedResources"]),
+        (&json!({}), &Value::Null)
+    );
+    assert_eq!(
+        (&reported[1]["resources"], &reported[1]["allocatedResources"]),
+        (&json!({"requests": {"cpu": "1"}}), &json!({"cpu": "1"}))
+    );
+    let mounts = json!([
+        {"name": "v", "mountPath": "/v"},
+        {"name": "w", "mountPath": "/w", "readOnly": true, "recursiveReadOnly": "Disabled"}
+    ]);
     assert_eq!(reported[1]["volumeMounts"], mounts);
     let message = reported[1]["state"]["terminated"]["message"].as_str().unwrap();
     assert_eq!(message.len(), 6 * 1024, "two containers share 12 KiB");
@@ -214,7 +325,14 @@ fn reports_container_resources_mounts_and_messages() {
 
 #[test]
 fn init_containers_run_before_the_others() {
-    let extra = || json!({"initContainers": [{"name": "i", "image": "busybox"}, {"name": "j", "image": "busybox"}]});
+    let extra = || {
+        json!({
+            "initContainers": [
+                {"name": "i", "image": "busybox"},
+                {"name": "j", "image": "busybox"}
+            ],
+        })
+    };
     let pod = pod("Never", &["a"], extra());
     let ready = |name: &str| Observation::ImageReady { container: name.into() };
     let all_images = || vec![ready("i"), ready("j"), ready("a")];
@@ -222,7 +340,13 @@ fn init_containers_run_before_the_others() {
         let pod_state = observed([all_images(), observations].concat());
         step(Some(&pod), &pod_state, at(5))
             .into_iter()
-            .filter_map(|action| if let PodAction::StartContainer { container, .. } = action { Some(container) } else { None })
+            .filter_map(|action| {
+                if let PodAction::StartContainer { container, .. } = action {
+                    Some(container)
+                } else {
+                    None
+                }
+            })
             .collect()
     };
     assert_eq!(starts(vec![]), ["i"]);
@@ -233,7 +357,12 @@ fn init_containers_run_before_the_others() {
     assert_eq!(summary(&failed), "Failed; a=PodInitializing r0; PodFailed");
     let waiting = status(&pod, &observed(vec![running("i", 0, 0)]), at(5));
     assert_eq!(summary(&waiting), "Pending; a=PodInitializing r0; ContainersNotReady");
-    let initialized = waiting.conditions.unwrap().into_iter().find(|condition| condition.type_ == "Initialized").unwrap();
+    let initialized = waiting
+        .conditions
+        .unwrap()
+        .into_iter()
+        .find(|condition| condition.type_ == "Initialized")
+        .unwrap();
     assert_eq!(initialized.message.as_deref(), Some("containers with incomplete status: [i j]"));
 }
 
@@ -257,24 +386,38 @@ fn restart_backoff() {
             observations.push(exited("a", u32::try_from(number).unwrap(), *code, time, time + ran));
             time += ran;
         }
-        let actions = step(Some(&pod("OnFailure", &["a"], json!({}))), &observed(observations), at(time));
-        let next = PodAction::StartContainer { container: "a".into(), attempt: u32::try_from(exits.len()).unwrap() };
+        let actions =
+            step(Some(&pod("OnFailure", &["a"], json!({}))), &observed(observations), at(time));
+        let next = PodAction::StartContainer {
+            container: "a".into(),
+            attempt: u32::try_from(exits.len()).unwrap(),
+        };
         if expected == 0 {
             assert!(actions.contains(&next), "{exits:?} {actions:?}");
         } else {
-            assert!(actions.contains(&PodAction::WakeAt(at(time + expected))), "{exits:?} {actions:?}");
+            assert!(
+                actions.contains(&PodAction::WakeAt(at(time + expected))),
+                "{exits:?} {actions:?}"
+            );
             assert!(!actions.contains(&next));
         }
     }
-    assert_eq!([1, 2, 5, 6, 99].map(|failures| backoff_seconds(failures, 10, 300)), [10, 20, 160, 300, 300]);
+    assert_eq!(
+        [1, 2, 5, 6, 99].map(|failures| backoff_seconds(failures, 10, 300)),
+        [10, 20, 160, 300, 300]
+    );
 }
 
 #[test]
 fn image_pull_waits_for_volumes() {
     let pod = pod("Never", &["a"], json!({}));
-    let missing = Observation::VolumeMissing { container: "a".into(), message: "no".into(), at: at(5) };
+    let missing =
+        Observation::VolumeMissing { container: "a".into(), message: "no".into(), at: at(5) };
     let pod_state = observed(vec![Observation::ImagePulling { container: "a".into() }, missing]);
-    assert_eq!(summary(&status(&pod, &pod_state, at(5))), "Pending; a=ContainerCreating r0; ContainersNotReady");
+    assert_eq!(
+        summary(&status(&pod, &pod_state, at(5))),
+        "Pending; a=ContainerCreating r0; ContainersNotReady"
+    );
     let pull = PodAction::PullImage { container: "a".into() };
     let actions = step(Some(&pod), &pod_state, at(5));
     assert!(actions.contains(&PodAction::WakeAt(at(6))) && !actions.contains(&pull), "{actions:?}");
@@ -286,8 +429,16 @@ fn claims_use_shorter_mount_backoff() {
     let claim = json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]});
     // (volumes, seconds until the tenth attempt)
     for (volumes, wait) in [(json!({}), 122), (claim, 10)] {
-        let missing = || Observation::VolumeMissing { container: "a".into(), message: "no".into(), at: at(0) };
-        let actions = step(Some(&pod("Never", &["a"], volumes)), &observed((0..9).map(|_| missing()).collect()), at(0));
+        let missing = || Observation::VolumeMissing {
+            container: "a".into(),
+            message: "no".into(),
+            at: at(0),
+        };
+        let actions = step(
+            Some(&pod("Never", &["a"], volumes)),
+            &observed((0..9).map(|_| missing()).collect()),
+            at(0),
+        );
         assert!(actions.contains(&PodAction::WakeAt(at(wait))), "{actions:?}");
     }
 }
@@ -296,10 +447,23 @@ fn claims_use_shorter_mount_backoff() {
 #[test]
 fn missing_dependencies_are_retried_without_backoff() {
     let pod = pod("Never", &["a"], json!({}));
-    let failed = |reason| vec![Observation::ImageFailed { container: "a".into(), reason, message: "no".into(), at: at(0) }];
+    let failed = |reason| {
+        vec![Observation::ImageFailed {
+            container: "a".into(),
+            reason,
+            message: "no".into(),
+            at: at(0),
+        }]
+    };
     let start_failed = vec![
         Observation::Starting { container: "a".into(), attempt: 0, id: "u_a_0".into() },
-        Observation::StartFailed { container: "a".into(), attempt: 0, reason: "CreateContainerError", message: "no".into(), at: at(0) },
+        Observation::StartFailed {
+            container: "a".into(),
+            attempt: 0,
+            reason: "CreateContainerError",
+            message: "no".into(),
+            at: at(0),
+        },
     ];
     // Retries that contact the registry do back off.
     let mut pulling = pod.clone();
@@ -320,19 +484,30 @@ fn missing_dependencies_are_retried_without_backoff() {
 /// Correcting an image name skips the old image's backoff.
 #[test]
 fn changed_image_is_pulled_immediately() {
-    let (before, mut now) = (pod("Never", &["a", "b"], json!({})), pod("Never", &["a", "b"], json!({})));
+    let (before, mut now) =
+        (pod("Never", &["a", "b"], json!({})), pod("Never", &["a", "b"], json!({})));
     now.spec.as_mut().unwrap().containers[0].image = Some("busybox:2".into());
     assert_eq!(changed_images(&before, &now), ["a"]);
     let pull = PodAction::PullImage { container: "a".into() };
     for reason in [ImageFailure::Pull, ImageFailure::NeverPull, ImageFailure::InvalidName] {
-        let mut pod_state = observed(vec![Observation::ImageFailed { container: "a".into(), reason, message: "no".into(), at: at(0) }]);
+        let mut pod_state = observed(vec![Observation::ImageFailed {
+            container: "a".into(),
+            reason,
+            message: "no".into(),
+            at: at(0),
+        }]);
         assert!(!step(Some(&now), &pod_state, at(5)).contains(&pull), "{reason:?}");
         pod_state.apply(Observation::ImageChanged { container: "a".into() });
         assert!(step(Some(&now), &pod_state, at(5)).contains(&pull), "{reason:?}");
     }
     // An in-flight pull of the old image finishes first, and its result is ignored.
     let ready = Observation::ImageReady { container: "a".into() };
-    let invalid = Observation::ImageFailed { container: "a".into(), reason: ImageFailure::InvalidName, message: "no".into(), at: at(0) };
+    let invalid = Observation::ImageFailed {
+        container: "a".into(),
+        reason: ImageFailure::InvalidName,
+        message: "no".into(),
+        at: at(0),
+    };
     for result in [ready.clone(), invalid] {
         let mut pod_state = observed(vec![Observation::ImagePulling { container: "a".into() }]);
         pod_state.apply(Observation::ImageChanged { container: "a".into() });
@@ -350,16 +525,29 @@ fn changed_image_is_pulled_immediately() {
 #[test]
 fn succeeded_container_does_not_rerun_after_reboot() {
     let mut pod = pod("OnFailure", &["a", "b"], json!({}));
-    pod.status = Some(status(&pod, &observed(vec![exited("a", 0, 0, 0, 1), running("b", 0, 0)]), at(2)));
+    pod.status =
+        Some(status(&pod, &observed(vec![exited("a", 0, 0, 0, 1), running("b", 0, 0)]), at(2)));
     let lost = |name: &str| {
-        let (id, image, image_id) = (format!("u_{name}_0"), "busybox".to_owned(), "sha256:1".to_owned());
+        let (id, image, image_id) =
+            (format!("u_{name}_0"), "busybox".to_owned(), "sha256:1".to_owned());
         let state = ContainerState::Exited(Exit { lost: true, ..exit(137, 0, 9) });
-        (id.clone(), ContainerStatus { id, name: name.to_owned(), attempt: 0, image, image_id, state })
+        (
+            id.clone(),
+            ContainerStatus { id, name: name.to_owned(), attempt: 0, image, image_id, state },
+        )
     };
-    let on_disk = SandboxStatus { id: "u".into(), ip: None, created_at: at(0), containers: [lost("a"), lost("b")].into() };
+    let on_disk = SandboxStatus {
+        id: "u".into(),
+        ip: None,
+        created_at: at(0),
+        containers: [lost("a"), lost("b")].into(),
+    };
     let pod_state = recover(Some(&pod), Some(&on_disk), &Record::default(), at(9));
     let reported = summary(&status(&pod, &pod_state, at(9)));
-    assert_eq!(reported, "Running; a=Completed(0) r0, b=ContainerStatusUnknown(137) r0; ContainersNotReady");
+    assert_eq!(
+        reported,
+        "Running; a=Completed(0) r0, b=ContainerStatusUnknown(137) r0; ContainersNotReady"
+    );
     let mut actions = step(Some(&pod), &pod_state, at(9));
     actions.retain(|action| matches!(action, PodAction::PullImage { .. }));
     assert_eq!(actions, [PodAction::PullImage { container: "b".into() }]);
@@ -375,7 +563,12 @@ fn enforces_active_deadline() {
     assert!(step(Some(&pod), &live, at(10)).contains(&terminate));
     let mut signalled = live.clone();
     signalled.apply(Observation::StopBegan { at: at(10) });
-    signalled.apply(Observation::TerminationBegan { container: "a".into(), attempt: 0, own_grace_seconds: None, at: at(10) });
+    signalled.apply(Observation::TerminationBegan {
+        container: "a".into(),
+        attempt: 0,
+        own_grace_seconds: None,
+        at: at(10),
+    });
     signalled.apply(Observation::TerminateSent { container: "a".into(), attempt: 0, at: at(10) });
     let kill = PodAction::Kill { container: "a".into(), attempt: 0, id: "u_a_0".into() };
     assert!(step(Some(&pod), &signalled, at(14)).contains(&PodAction::WakeAt(at(15))));
@@ -392,14 +585,33 @@ fn enforces_active_deadline() {
 /// This holds across agent restarts. Exiting with 0 on the stop signal does not count as success.
 #[test]
 fn backward_clock_jump_does_not_undo_deadline() {
-    let pod = pod("Never", &["a"], json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 5}));
-    let began = Observation::TerminationBegan { container: "a".into(), attempt: 0, own_grace_seconds: None, at: at(10) };
+    let pod = pod(
+        "Never",
+        &["a"],
+        json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 5}),
+    );
+    let began = Observation::TerminationBegan {
+        container: "a".into(),
+        attempt: 0,
+        own_grace_seconds: None,
+        at: at(10),
+    };
     let sent = Observation::TerminateSent { container: "a".into(), attempt: 0, at: at(10) };
-    let record = Record::from_observed(&observed(vec![running("a", 0, 0), Observation::DeadlineExceeded, Observation::StopBegan { at: at(10) }, began, sent]));
+    let record = Record::from_observed(&observed(vec![
+        running("a", 0, 0),
+        Observation::DeadlineExceeded,
+        Observation::StopBegan { at: at(10) },
+        began,
+        sent,
+    ]));
     let mut pod_state = observed(vec![running("a", 0, 0)]);
     record.restore(&mut pod_state);
     super::clock_jump::adjust(&mut pod_state, at(-9000));
-    assert!(step(Some(&pod), &pod_state, at(-8995)).contains(&PodAction::Kill { container: "a".into(), attempt: 0, id: "u_a_0".into() }));
+    assert!(step(Some(&pod), &pod_state, at(-8995)).contains(&PodAction::Kill {
+        container: "a".into(),
+        attempt: 0,
+        id: "u_a_0".into()
+    }));
     pod_state.apply(exited("a", 0, 0, 0, -8999));
     assert_eq!(status(&pod, &pod_state, at(-8999)).reason.as_deref(), Some("DeadlineExceeded"));
 }
@@ -408,13 +620,25 @@ fn backward_clock_jump_does_not_undo_deadline() {
 fn eviction_removes_volumes_before_status_write() {
     let mut pod = pod("Never", &["a"], json!({}));
     // (container state at eviction, expected status reason)
-    for (before, reason) in [(running("a", 0, 0), Some("Evicted")), (exited("a", 0, 0, 0, 1), None), (exited("a", 0, 42, 0, 1), None)] {
+    for (before, reason) in [
+        (running("a", 0, 0), Some("Evicted")),
+        (exited("a", 0, 0, 0, 1), None),
+        (exited("a", 0, 42, 0, 1), None),
+    ] {
         pod.status = None;
         let mut pod_state = observed(vec![before]);
-        for observation in super::outcome::on_eviction(&pod, &pod_state, PodEviction { message: "m".into(), by_pressure: true }) {
+        for observation in super::outcome::on_eviction(
+            &pod,
+            &pod_state,
+            PodEviction { message: "m".into(), by_pressure: true },
+        ) {
             pod_state.apply(observation);
         }
-        assert_eq!(step(Some(&pod), &pod_state, at(1)).contains(&PodAction::RemoveVolumes), reason.is_none(), "volumes stay while a container runs");
+        assert_eq!(
+            step(Some(&pod), &pod_state, at(1)).contains(&PodAction::RemoveVolumes),
+            reason.is_none(),
+            "volumes stay while a container runs"
+        );
         pod_state.apply(exited("a", 0, 0, 0, 1));
         assert!(step(Some(&pod), &pod_state, at(2)).contains(&PodAction::RemoveVolumes));
         pod_state.apply(Observation::Volumes(VolumeState::Removing));
@@ -446,7 +670,14 @@ fn sandbox_is_recreated_only_after_lost_exits_are_reported() {
 #[test]
 fn container_in_backoff_at_deadline_is_lost() {
     let pod = pod("OnFailure", &["a", "b"], json!({"activeDeadlineSeconds": 4}));
-    let failing = || vec![exited("a", 0, 1, 0, 1), exited("a", 1, 3, 2, 3), exited("b", 0, 1, 0, 1), running("b", 1, 2)];
+    let failing = || {
+        vec![
+            exited("a", 0, 1, 0, 1),
+            exited("a", 1, 3, 2, 3),
+            exited("b", 0, 1, 0, 1),
+            running("b", 1, 2),
+        ]
+    };
     let stopped = vec![Observation::StopBegan { at: at(4) }, exited("b", 1, 143, 2, 5)];
     let cases = [
         (3, vec![], "Running; a=CrashLoopBackOff r1, b=running r1; ContainersNotReady"),
@@ -468,9 +699,19 @@ fn only_pressure_on_the_node_is_a_disruption() {
         let evicted = Observation::Evicted(PodEviction { message: "why".into(), by_pressure });
         let pod_state = observed(vec![running("a", 0, 0), evicted, exited("a", 0, 137, 0, 1)]);
         let actual = status(&pod("Never", &["a"], json!({})), &pod_state, at(5));
-        assert_eq!((actual.phase.as_deref(), actual.reason.as_deref(), actual.message.as_deref()), (Some("Failed"), Some("Evicted"), Some("why")));
-        let target = actual.conditions.iter().flatten().find(|condition| condition.type_ == "DisruptionTarget");
-        assert_eq!(target.and_then(|target| target.reason.as_deref()), by_pressure.then_some("TerminationByKubelet"));
+        assert_eq!(
+            (actual.phase.as_deref(), actual.reason.as_deref(), actual.message.as_deref()),
+            (Some("Failed"), Some("Evicted"), Some("why"))
+        );
+        let target = actual
+            .conditions
+            .iter()
+            .flatten()
+            .find(|condition| condition.type_ == "DisruptionTarget");
+        assert_eq!(
+            target.and_then(|target| target.reason.as_deref()),
+            by_pressure.then_some("TerminationByKubelet")
+        );
     }
 }
 
@@ -480,9 +721,17 @@ fn a_rejection_because_of_node_pressure_is_a_disruption() {
         let mut pod_state = observed(vec![]);
         pod_state.rejection = Some(Rejection { reason: reason.into(), message: "why".into() });
         let actual = status(&pod("Never", &["a"], json!({})), &pod_state, at(5));
-        let disrupted = actual.conditions.iter().flatten().any(|condition| condition.type_ == "DisruptionTarget");
+        let disrupted = actual
+            .conditions
+            .iter()
+            .flatten()
+            .any(|condition| condition.type_ == "DisruptionTarget");
         // The Job controller recognises a rejection by this message.
-        assert_eq!((actual.message.as_deref(), disrupted), (Some("Pod was rejected: why"), expected), "{reason}");
+        assert_eq!(
+            (actual.message.as_deref(), disrupted),
+            (Some("Pod was rejected: why"), expected),
+            "{reason}"
+        );
     }
 }
 
@@ -492,9 +741,18 @@ fn recovers_eviction_from_api_status() {
     let evicted = Observation::Evicted(PodEviction { message: "why".into(), by_pressure: true });
     pod.status = Some(status(&pod, &observed(vec![running("a", 0, 0), evicted]), at(1)));
     let actual = status(&pod, &recover(Some(&pod), None, &Record::default(), at(2)), at(2));
-    assert_eq!((actual.phase.as_deref(), actual.reason.as_deref(), actual.message.as_deref()), (Some("Failed"), Some("Evicted"), Some("why")));
+    assert_eq!(
+        (actual.phase.as_deref(), actual.reason.as_deref(), actual.message.as_deref()),
+        (Some("Failed"), Some("Evicted"), Some("why"))
+    );
     // Other components that set DisruptionTarget delete the Pod with its full grace period.
-    let marked = json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]});
+    let marked = json!({
+        "conditions": [{
+            "type": "DisruptionTarget",
+            "status": "True",
+            "reason": "PreemptionByScheduler",
+        }],
+    });
     pod.status = Some(piecework_codec::from_value(marked).unwrap());
     assert_eq!(recover(Some(&pod), None, &Record::default(), at(2)).evicted, None);
 }
@@ -505,7 +763,13 @@ fn deletion_writes_status_then_removes_sandbox_then_pod() {
         pod(
             "Never",
             &["a"],
-            json!({"metadata": {"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": 30}, "status": status}),
+            json!({
+                "metadata": {
+                    "deletionTimestamp": "2023-11-14T22:13:50Z",
+                    "deletionGracePeriodSeconds": 30,
+                },
+                "status": status,
+            }),
         )
     };
     let mut pod_state = observed(vec![exited("a", 0, 143, 0, 1)]);
@@ -528,34 +792,67 @@ fn deletion_writes_status_then_removes_sandbox_then_pod() {
 
 #[test]
 fn pod_deleted_before_start_fails() {
-    let pod = pod("Never", &["a"], json!({"metadata": {"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": 30}}));
+    let pod = pod(
+        "Never",
+        &["a"],
+        json!({
+            "metadata": {
+                "deletionTimestamp": "2023-11-14T22:13:50Z",
+                "deletionGracePeriodSeconds": 30,
+            },
+        }),
+    );
     let actual = status(&pod, &Observed::new(at(0)), at(1));
     assert_eq!(summary(&actual), "Failed; a=ContainerStatusUnknown(137) r0; PodFailed");
 }
 
 #[test]
 fn externally_failed_pod_is_stopped_and_stays_failed() {
-    let pod = pod("OnFailure", &["a"], json!({"status": {"phase": "Failed", "reason": "NodeLost"}}));
+    let pod =
+        pod("OnFailure", &["a"], json!({"status": {"phase": "Failed", "reason": "NodeLost"}}));
     let mut pod_state = observed(vec![running("a", 0, 0)]);
     let actions = step(Some(&pod), &pod_state, at(5));
-    assert!(actions.contains(&PodAction::Terminate { container: "a".into(), attempt: 0, id: "u_a_0".into() }), "{actions:?}");
+    assert!(
+        actions.contains(&PodAction::Terminate {
+            container: "a".into(),
+            attempt: 0,
+            id: "u_a_0".into()
+        }),
+        "{actions:?}"
+    );
     pod_state.apply(exited("a", 0, 0, 0, 6));
     let actual = status(&pod, &pod_state, at(6));
-    assert_eq!((summary(&actual).as_str(), actual.reason.as_deref()), ("Failed; a=Completed(0) r0; PodFailed", Some("NodeLost")));
+    assert_eq!(
+        (summary(&actual).as_str(), actual.reason.as_deref()),
+        ("Failed; a=Completed(0) r0; PodFailed", Some("NodeLost"))
+    );
 }
 
 #[test]
 fn patches_contain_only_changes() {
     let mut pod = pod("Never", &["a"], json!({}));
-    let scheduled = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2023-01-01T00:00:00Z"});
-    pod.status = serde_json::from_value(json!({"phase": "Pending", "conditions": [scheduled]})).unwrap();
+    let scheduled = json!({
+        "type": "PodScheduled",
+        "status": "True",
+        "lastTransitionTime": "2023-01-01T00:00:00Z",
+    });
+    pod.status =
+        serde_json::from_value(json!({"phase": "Pending", "conditions": [scheduled]})).unwrap();
     let live = status(&pod, &observed(vec![running("a", 0, 0)]), at(5));
     let patch = status_patch(&pod, &live).unwrap();
     assert_eq!(patch["metadata"]["uid"], "u");
-    let types: Vec<&str> = patch["status"]["conditions"].as_array().unwrap().iter().map(|c| c["type"].as_str().unwrap()).collect();
+    let types: Vec<&str> = patch["status"]["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|c| c["type"].as_str().unwrap())
+        .collect();
     assert!(!types.contains(&"PodScheduled"), "conditions of others are not sent: {types:?}");
     let order = patch["status"]["$setElementOrder/conditions"].as_array().unwrap();
-    assert_eq!((&order[0]["type"], &order[4]["type"]), (&"PodReadyToStartContainers".into(), &"PodScheduled".into()));
+    assert_eq!(
+        (&order[0]["type"], &order[4]["type"]),
+        (&"PodReadyToStartContainers".into(), &"PodScheduled".into())
+    );
     pod.status = Some(live.clone());
     assert_eq!(status_patch(&pod, &live), None);
     let later = status(&pod, &observed(vec![running("a", 0, 0)]), at(500));

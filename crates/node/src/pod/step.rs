@@ -6,14 +6,19 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec, PodStatus};
 
-use super::attempt::{Attempt, AttemptState, HookState};
-use super::observed::{Container, Image, ImageFailure, Observed, Sandbox, VolumeState};
-use super::outcome::{self, Next, StopReason};
-use super::probe::{self, ProbeKind};
-use super::spec::{self, Role};
-use super::{forced_restart, initialization, patch, status, termination};
+use super::{
+    attempt::{Attempt, AttemptState, HookState},
+    forced_restart, initialization,
+    observed::{Container, Image, ImageFailure, Observed, Sandbox, VolumeState},
+    outcome::{self, Next, StopReason},
+    patch,
+    probe::{self, ProbeKind},
+    spec::{self, Role},
+    status, termination,
+};
 use crate::limits::{
-    BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS,
+    BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS, SANDBOX_BACKOFF_BASE_SECONDS,
+    SANDBOX_BACKOFF_CAP_SECONDS,
 };
 
 /// An action for the worker, which marks it as in flight in `Observed` before executing it.
@@ -100,20 +105,34 @@ pub fn step(desired: Option<&Pod>, observed: &Observed, now: Timestamp) -> Vec<P
 }
 
 /// Like [`step`], but omits status updates unless the Pod has finished.
-pub fn step_with_status_delayed(desired: Option<&Pod>, observed: &Observed, now: Timestamp) -> Vec<PodAction> {
+pub fn step_with_status_delayed(
+    desired: Option<&Pod>,
+    observed: &Observed,
+    now: Timestamp,
+) -> Vec<PodAction> {
     plan(desired, observed, now, true)
 }
 
-fn plan(desired: Option<&Pod>, observed: &Observed, now: Timestamp, delay_status: bool) -> Vec<PodAction> {
+fn plan(
+    desired: Option<&Pod>,
+    observed: &Observed,
+    now: Timestamp,
+    delay_status: bool,
+) -> Vec<PodAction> {
     let Some(pod) = desired else { return plan_removed_pod(observed, now) };
     let Some(pod_spec) = pod.spec.as_ref() else { return Vec::new() };
     let mut actions = Vec::new();
 
     // The sandbox is removed only after the final status write, so nothing can change any more.
-    if spec::has_terminated(pod) && matches!(observed.sandbox, Sandbox::Removed) && !spec::is_deleted(pod) {
+    if spec::has_terminated(pod)
+        && matches!(observed.sandbox, Sandbox::Removed)
+        && !spec::is_deleted(pod)
+    {
         return actions;
     }
-    let should_report = !delay_status || spec::has_terminated(pod) || outcome::final_outcome(pod, observed, now).is_some();
+    let should_report = !delay_status
+        || spec::has_terminated(pod)
+        || outcome::final_outcome(pod, observed, now).is_some();
     let next_status = should_report.then(|| status::status(pod, observed, now));
     let written = next_status.as_ref().is_some_and(|next| !patch::differs(pod, next));
     if let Some(next) = next_status.filter(|_| !written) {
@@ -128,7 +147,10 @@ fn plan(desired: Option<&Pod>, observed: &Observed, now: Timestamp, delay_status
             // The sandbox holds the exit records, so keep it until the final status is written.
             if all_exited && written && stop == StopReason::Terminal {
                 plan_cleanup(pod, observed, now, &mut actions);
-            } else if all_exited && observed.volumes == VolumeState::RemovalRequested && matches!(observed.sandbox, Sandbox::Ready { .. }) {
+            } else if all_exited
+                && observed.volumes == VolumeState::RemovalRequested
+                && matches!(observed.sandbox, Sandbox::Ready { .. })
+            {
                 actions.push(PodAction::RemoveVolumes);
             }
         }
@@ -171,7 +193,9 @@ fn plan_removed_pod(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
                 actions.push(PodAction::Discard);
             }
         }
-        Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } => remove_sandbox(observed, now, &mut actions),
+        Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } => {
+            remove_sandbox(observed, now, &mut actions)
+        }
         _ => {
             if !termination::stop_removed_pod(observed, now, &mut actions) {
                 remove_sandbox(observed, now, &mut actions);
@@ -183,23 +207,42 @@ fn plan_removed_pod(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
 
 /// Adds the due `postStart` hooks of running containers.
 fn plan_hooks(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) {
-    for container in spec::all_containers(pod_spec).filter(|container| spec::post_start(container).is_some()) {
+    for container in
+        spec::all_containers(pod_spec).filter(|container| spec::post_start(container).is_some())
+    {
         let running = observed.containers.get(&container.name).and_then(|state| state.running());
-        if let Some((attempt, state)) = running.filter(|(_, state)| state.post_start == HookState::Due && state.termination.is_none()) {
-            actions.push(PodAction::RunPostStart { container: container.name.clone(), attempt, id: state.id.clone() });
+        if let Some((attempt, state)) = running
+            .filter(|(_, state)| state.post_start == HookState::Due && state.termination.is_none())
+        {
+            actions.push(PodAction::RunPostStart {
+                container: container.name.clone(),
+                attempt,
+                id: state.id.clone(),
+            });
         }
     }
 }
 
 /// Adds the due probes.
-fn plan_probes(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, stopping: bool, actions: &mut Vec<PodAction>) {
+fn plan_probes(
+    pod_spec: &PodSpec,
+    observed: &Observed,
+    now: Timestamp,
+    stopping: bool,
+    actions: &mut Vec<PodAction>,
+) {
     for (role, container) in spec::roles(pod_spec) {
         let running = observed.containers.get(&container.name).and_then(|state| state.running());
         let Some((attempt, state)) = running.filter(|_| role != Role::Init) else { continue };
         for kind in ProbeKind::ALL {
             match probe::next(container, state, kind, stopping) {
                 Some(time) if time > now => actions.push(PodAction::WakeAt(time)),
-                Some(_) => actions.push(PodAction::Probe { container: container.name.clone(), attempt, id: state.id.clone(), kind }),
+                Some(_) => actions.push(PodAction::Probe {
+                    container: container.name.clone(),
+                    attempt,
+                    id: state.id.clone(),
+                    kind,
+                }),
                 None => {}
             }
         }
@@ -225,8 +268,17 @@ fn remove_sandbox(observed: &Observed, now: Timestamp, actions: &mut Vec<PodActi
         _ if observed.volumes == VolumeState::Removing => {}
         Sandbox::Removing { .. } => {}
         Sandbox::RemoveFailed { failures, at } => {
-            let retry_at = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
-            actions.push(if retry_at <= now { PodAction::RemoveSandbox } else { PodAction::WakeAt(retry_at) });
+            let retry_at = outcome::retry_at(
+                *at,
+                *failures,
+                SANDBOX_BACKOFF_BASE_SECONDS,
+                SANDBOX_BACKOFF_CAP_SECONDS,
+            );
+            actions.push(if retry_at <= now {
+                PodAction::RemoveSandbox
+            } else {
+                PodAction::WakeAt(retry_at)
+            });
         }
         _ => actions.push(PodAction::RemoveSandbox),
     }
@@ -234,45 +286,84 @@ fn remove_sandbox(observed: &Observed, now: Timestamp, actions: &mut Vec<PodActi
 
 /// Plans startup: the sandbox and images concurrently, then init containers in order, then app
 /// containers. `written` is `true` if the API status is up to date.
-fn plan_startup(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, written: bool, actions: &mut Vec<PodAction>) {
+fn plan_startup(
+    pod_spec: &PodSpec,
+    observed: &Observed,
+    now: Timestamp,
+    written: bool,
+    actions: &mut Vec<PodAction>,
+) {
     let ready = matches!(observed.sandbox, Sandbox::Ready { current: true, .. });
     let mut due = due_containers(pod_spec, observed, now, actions);
     due.extend(due_ephemeral(pod_spec, observed).map(|name| (name, 0)));
     // Recreating the sandbox after a reboot may delete its exit records, so report them first. This
     // is the only case in which a start waits for the API.
-    let is_lost = |state: &Container| state.newest().is_some_and(|(_, run)| matches!(&run.state, AttemptState::Exited(exit) if exit.lost));
+    let is_lost = |state: &Container| {
+        state
+            .newest()
+            .is_some_and(|(_, run)| matches!(&run.state, AttemptState::Exited(exit) if exit.lost))
+    };
     let exits_reported = || written || !observed.containers.values().any(is_lost);
     // A start in flight could land in the new sandbox ahead of the init containers.
-    let is_starting = || observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting);
+    let is_starting =
+        || observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting);
     match &observed.sandbox {
         Sandbox::Absent => actions.push(PodAction::CreateSandbox),
-        Sandbox::Ready { current: false, .. } if !due.is_empty() && exits_reported() && !is_starting() => {
+        Sandbox::Ready { current: false, .. }
+            if !due.is_empty() && exits_reported() && !is_starting() =>
+        {
             actions.push(PodAction::CreateSandbox)
         }
         Sandbox::Failed { failures, at, .. } => {
-            let retry_at = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
-            actions.push(if retry_at <= now { PodAction::CreateSandbox } else { PodAction::WakeAt(retry_at) });
+            let retry_at = outcome::retry_at(
+                *at,
+                *failures,
+                SANDBOX_BACKOFF_BASE_SECONDS,
+                SANDBOX_BACKOFF_CAP_SECONDS,
+            );
+            actions.push(if retry_at <= now {
+                PodAction::CreateSandbox
+            } else {
+                PodAction::WakeAt(retry_at)
+            });
         }
         _ => {}
     }
     for (container, attempt) in due {
         let state = observed.containers.get(container);
         let failure = state.and_then(|state| state.start_failure.as_ref());
-        let retry_at = failure.map(|failure| outcome::start_retry_at(pod_spec, container, failure)).filter(|retry_at| *retry_at > now);
+        let retry_at = failure
+            .map(|failure| outcome::start_retry_at(pod_spec, container, failure))
+            .filter(|retry_at| *retry_at > now);
         match (state.map_or(&Image::Unknown, |state| &state.image), retry_at) {
             // A failed start is retried from the image check, since the image may have changed or
             // been removed.
-            (Image::Unknown | Image::Ready, Some(retry_at)) => actions.push(PodAction::WakeAt(retry_at)),
-            (Image::Unknown, None) => actions.push(PodAction::PullImage { container: container.to_owned() }),
-            (Image::Ready, None) if ready => actions.push(PodAction::StartContainer { container: container.to_owned(), attempt }),
-            (Image::Ready | Image::Pulling { .. } | Image::Failed { reason: ImageFailure::InvalidName, .. }, _) => {}
+            (Image::Unknown | Image::Ready, Some(retry_at)) => {
+                actions.push(PodAction::WakeAt(retry_at))
+            }
+            (Image::Unknown, None) => {
+                actions.push(PodAction::PullImage { container: container.to_owned() })
+            }
+            (Image::Ready, None) if ready => {
+                actions.push(PodAction::StartContainer { container: container.to_owned(), attempt })
+            }
+            (
+                Image::Ready
+                | Image::Pulling { .. }
+                | Image::Failed { reason: ImageFailure::InvalidName, .. },
+                _,
+            ) => {}
             (Image::Failed { failures, at, reason, .. }, _) => {
                 // Wake up when the status changes to ImagePullBackOff.
                 let backoff_at = outcome::pull_error_until(*at);
                 if *reason == ImageFailure::Pull && backoff_at > now {
                     actions.push(PodAction::WakeAt(backoff_at));
                 }
-                let cap = if *reason == ImageFailure::NeverPull { MISSING_RETRY_SECONDS } else { BACKOFF_CAP_SECONDS };
+                let cap = if *reason == ImageFailure::NeverPull {
+                    MISSING_RETRY_SECONDS
+                } else {
+                    BACKOFF_CAP_SECONDS
+                };
                 let retry_at = outcome::retry_at(*at, *failures, BACKOFF_BASE_SECONDS, cap);
                 actions.push(if retry_at <= now {
                     PodAction::PullImage { container: container.to_owned() }
@@ -285,14 +376,22 @@ fn plan_startup(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, written
 }
 
 /// Returns the containers that may start now, and adds wake-ups for those in backoff.
-fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) -> Vec<(&'a str, u32)> {
+fn due_containers<'a>(
+    pod_spec: &'a PodSpec,
+    observed: &Observed,
+    now: Timestamp,
+    actions: &mut Vec<PodAction>,
+) -> Vec<(&'a str, u32)> {
     let mut due = Vec::new();
     let mut consider = |role: Role, container: &'a ContainerSpec| {
         match initialization::next(pod_spec, observed, role, container) {
-            Next::Start { not_before: Some(time), .. } if time > now => actions.push(PodAction::WakeAt(time)),
+            Next::Start { not_before: Some(time), .. } if time > now => {
+                actions.push(PodAction::WakeAt(time))
+            }
             Next::Start { attempt, .. } => {
                 due.push((container.name.as_str(), attempt));
-                return spec::post_start(container).is_some() && !observed.containers.get(&container.name).is_some_and(failed_to_start);
+                return spec::post_start(container).is_some()
+                    && !observed.containers.get(&container.name).is_some_and(failed_to_start);
             }
             Next::Live => return post_start_pending(container, observed),
             Next::Finished(_) => {}
@@ -323,25 +422,34 @@ fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp
 /// Returns the ephemeral containers that have not been created. They run once and wait for no other
 /// container.
 fn due_ephemeral<'a>(pod_spec: &'a PodSpec, observed: &Observed) -> impl Iterator<Item = &'a str> {
-    let names = pod_spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
-    names.filter(|name| observed.containers.get(*name).is_none_or(|state| state.attempts.is_empty()))
+    let names =
+        pod_spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
+    names
+        .filter(|name| observed.containers.get(*name).is_none_or(|state| state.attempts.is_empty()))
 }
 
 /// Returns `true` if the container could not be created. Its hook then does not block later
 /// containers, which may provide what it needs.
 fn failed_to_start(state: &Container) -> bool {
-    state.start_failure.is_some() || matches!(state.image, Image::Failed { .. } | Image::Pulling { failures: 1.., .. })
+    state.start_failure.is_some()
+        || matches!(state.image, Image::Failed { .. } | Image::Pulling { failures: 1.., .. })
 }
 
 fn post_start_pending(container: &ContainerSpec, observed: &Observed) -> bool {
-    let newest = observed.containers.get(&container.name).and_then(|state| state.attempts.last_key_value());
-    newest.is_some_and(|(_, attempt)| attempt.is_live() && !attempt.has_passed_post_start(container))
+    let newest =
+        observed.containers.get(&container.name).and_then(|state| state.attempts.last_key_value());
+    newest
+        .is_some_and(|(_, attempt)| attempt.is_live() && !attempt.has_passed_post_start(container))
 }
 
 /// Keeps only the earliest wake-up, since each one recomputes all actions.
 fn keep_earliest_wake(actions: Vec<PodAction>) -> Vec<PodAction> {
-    let earliest = actions.iter().filter_map(|action| if let PodAction::WakeAt(time) = action { Some(*time) } else { None }).min();
-    let mut kept: Vec<PodAction> = actions.into_iter().filter(|action| !matches!(action, PodAction::WakeAt(_))).collect();
+    let earliest = actions
+        .iter()
+        .filter_map(|action| if let PodAction::WakeAt(time) = action { Some(*time) } else { None })
+        .min();
+    let mut kept: Vec<PodAction> =
+        actions.into_iter().filter(|action| !matches!(action, PodAction::WakeAt(_))).collect();
     kept.extend(earliest.map(PodAction::WakeAt));
     kept
 }

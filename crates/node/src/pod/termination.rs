@@ -7,12 +7,14 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec};
 
-use super::attempt::{Attempt, HookState};
-use super::forced_restart::ForcedRestart;
-use super::observed::{Observed, VolumeState};
-use super::probe::{self, ProbeKind};
-use super::spec::{self, Role};
-use super::step::{PodAction, TerminationReason};
+use super::{
+    attempt::{Attempt, HookState},
+    forced_restart::ForcedRestart,
+    observed::{Observed, VolumeState},
+    probe::{self, ProbeKind},
+    spec::{self, Role},
+    step::{PodAction, TerminationReason},
+};
 use crate::limits::{EVICTION_GRACE_SECONDS, MIN_GRACE_SECONDS};
 
 /// A live container that must be terminated.
@@ -47,8 +49,12 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
     let deadline = grace_deadline(observed, grace, now, actions);
     for (name, number, attempt) in observed.live() {
         let spec = spec::find_container(pod, name);
-        let own = attempt.termination.as_ref().and_then(|termination| Some((termination.began_at, termination.own_grace_seconds?)));
-        let own_deadline = own.map(|(began, seconds)| saturating_add(began, SignedDuration::from_secs(seconds)));
+        let own = attempt
+            .termination
+            .as_ref()
+            .and_then(|termination| Some((termination.began_at, termination.own_grace_seconds?)));
+        let own_deadline =
+            own.map(|(began, seconds)| saturating_add(began, SignedDuration::from_secs(seconds)));
         let target = Target {
             name,
             number,
@@ -71,7 +77,10 @@ pub fn stop_removed_pod(observed: &Observed, now: Timestamp, actions: &mut Vec<P
     }
     // Extend past the grace period: a forced deletion has none, and the Job controller removes its
     // finalizer right afterwards.
-    let deadline = saturating_add(grace_deadline(observed, SignedDuration::ZERO, now, actions), SignedDuration::from_secs(MIN_GRACE_SECONDS));
+    let deadline = saturating_add(
+        grace_deadline(observed, SignedDuration::ZERO, now, actions),
+        SignedDuration::from_secs(MIN_GRACE_SECONDS),
+    );
     if deadline <= now {
         return false;
     }
@@ -79,9 +88,18 @@ pub fn stop_removed_pod(observed: &Observed, now: Timestamp, actions: &mut Vec<P
         let container = name.to_owned();
         if existing.termination.is_none() {
             let container = container.clone();
-            actions.push(PodAction::BeginTermination { container, attempt, own_grace_seconds: None, reason: TerminationReason::PodStopping });
+            actions.push(PodAction::BeginTermination {
+                container,
+                attempt,
+                own_grace_seconds: None,
+                reason: TerminationReason::PodStopping,
+            });
         }
-        if existing.termination.as_ref().is_none_or(|termination| termination.signalled_at.is_none()) {
+        if existing
+            .termination
+            .as_ref()
+            .is_none_or(|termination| termination.signalled_at.is_none())
+        {
             actions.push(PodAction::Terminate { container, attempt, id: existing.id.clone() });
         }
     }
@@ -96,9 +114,16 @@ pub fn running(observed: &Observed) -> impl Iterator<Item = (&str, u32, &Attempt
 
 /// Returns the end of the grace period. Each stop request counts from when it is seen, and the
 /// earliest deadline wins.
-fn grace_deadline(observed: &Observed, grace: SignedDuration, now: Timestamp, actions: &mut Vec<PodAction>) -> Timestamp {
+fn grace_deadline(
+    observed: &Observed,
+    grace: SignedDuration,
+    now: Timestamp,
+    actions: &mut Vec<PodAction>,
+) -> Timestamp {
     // Records from older versions have only `stopping_since`.
-    let existing = observed.grace_ends_at.or_else(|| observed.stopping_since.map(|since| saturating_add(since, grace)));
+    let existing = observed
+        .grace_ends_at
+        .or_else(|| observed.stopping_since.map(|since| saturating_add(since, grace)));
     let deadline = existing.unwrap_or(Timestamp::MAX).min(saturating_add(now, grace));
     if observed.grace_ends_at != Some(deadline) {
         actions.push(PodAction::EndGraceAt(deadline));
@@ -108,7 +133,12 @@ fn grace_deadline(observed: &Observed, grace: SignedDuration, now: Timestamp, ac
 
 /// Plans the termination of individual containers after a failed probe or `postStart` hook, or an
 /// image change.
-pub fn stop_failed_containers(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
+pub fn stop_failed_containers(
+    pod: &Pod,
+    observed: &Observed,
+    now: Timestamp,
+    actions: &mut Vec<PodAction>,
+) {
     for (name, number, attempt) in observed.live() {
         let Some(spec) = spec::find_container(pod, name) else { continue };
         let Some((reason, grace_seconds)) = termination_cause(pod, spec, attempt) else { continue };
@@ -128,19 +158,36 @@ pub fn stop_failed_containers(pod: &Pod, observed: &Observed, now: Timestamp, ac
 }
 
 /// Returns the reason to terminate this container alone and its grace period in seconds.
-fn termination_cause(pod: &Pod, container: &ContainerSpec, attempt: &Attempt) -> Option<(TerminationReason, i64)> {
-    let recorded_grace = attempt.termination.as_ref().and_then(|termination| termination.own_grace_seconds);
+fn termination_cause(
+    pod: &Pod,
+    container: &ContainerSpec,
+    attempt: &Attempt,
+) -> Option<(TerminationReason, i64)> {
+    let recorded_grace =
+        attempt.termination.as_ref().and_then(|termination| termination.own_grace_seconds);
     if spec::post_start(container).is_some() && attempt.post_start == HookState::Failed {
-        return Some((TerminationReason::PostStartFailed, recorded_grace.unwrap_or_else(|| spec::own_grace_seconds(pod))));
+        return Some((
+            TerminationReason::PostStartFailed,
+            recorded_grace.unwrap_or_else(|| spec::own_grace_seconds(pod)),
+        ));
     }
     if attempt.forced_restart == Some(ForcedRestart::ImageChanged) {
-        return Some((TerminationReason::ImageChanged, recorded_grace.unwrap_or_else(|| spec::own_grace_seconds(pod))));
+        return Some((
+            TerminationReason::ImageChanged,
+            recorded_grace.unwrap_or_else(|| spec::own_grace_seconds(pod)),
+        ));
     }
-    for (kind, reason) in [(ProbeKind::Startup, TerminationReason::StartupFailed), (ProbeKind::Liveness, TerminationReason::LivenessFailed)] {
+    for (kind, reason) in [
+        (ProbeKind::Startup, TerminationReason::StartupFailed),
+        (ProbeKind::Liveness, TerminationReason::LivenessFailed),
+    ] {
         let Some(probe) = probe::get(container, kind) else { continue };
         if probe::verdict(&attempt.probes, kind) == Some(false) {
             let own = probe.termination_grace_period_seconds.map(|seconds| seconds.max(0));
-            return Some((reason, recorded_grace.or(own).unwrap_or_else(|| spec::own_grace_seconds(pod))));
+            return Some((
+                reason,
+                recorded_grace.or(own).unwrap_or_else(|| spec::own_grace_seconds(pod)),
+            ));
         }
     }
     // The original reason is lost after an agent restart.
@@ -149,8 +196,13 @@ fn termination_cause(pod: &Pod, container: &ContainerSpec, attempt: &Attempt) ->
 
 /// Returns `true` for a sidecar while an app container, init container or later sidecar is live.
 fn waits_for_others(pod_spec: &PodSpec, observed: &Observed, name: &str) -> bool {
-    let order: Vec<(Role, &str)> = spec::roles(pod_spec).map(|(role, container)| (role, container.name.as_str())).collect();
-    let Some(own) = order.iter().position(|(_, other)| *other == name).filter(|index| order[*index].0 == Role::Sidecar) else {
+    let order: Vec<(Role, &str)> =
+        spec::roles(pod_spec).map(|(role, container)| (role, container.name.as_str())).collect();
+    let Some(own) = order
+        .iter()
+        .position(|(_, other)| *other == name)
+        .filter(|index| order[*index].0 == Role::Sidecar)
+    else {
         return false;
     };
     observed.live().any(|(other, ..)| {
@@ -162,11 +214,16 @@ fn waits_for_others(pod_spec: &PodSpec, observed: &Observed, name: &str) -> bool
 impl Target<'_> {
     fn plan(&self, now: Timestamp, actions: &mut Vec<PodAction>) {
         let termination = self.attempt.termination.as_ref();
-        if self.attempt.running_since().is_none() || termination.is_some_and(|existing| existing.killed_at.is_some()) {
+        if self.attempt.running_since().is_none()
+            || termination.is_some_and(|existing| existing.killed_at.is_some())
+        {
             return;
         }
         let expired = self.deadline <= now;
-        let hook = self.spec.and_then(spec::pre_stop).map(|_| termination.map_or(HookState::Due, |existing| existing.pre_stop));
+        let hook = self
+            .spec
+            .and_then(spec::pre_stop)
+            .map(|_| termination.map_or(HookState::Due, |existing| existing.pre_stop));
         if termination.is_none() {
             if hook.is_none() && !self.may_signal && !expired {
                 return actions.push(PodAction::WakeAt(self.deadline));
@@ -180,16 +237,26 @@ impl Target<'_> {
         }
         match hook {
             Some(HookState::Due) if !expired => {
-                actions.push(PodAction::RunPreStop { container: self.name.to_owned(), attempt: self.number, id: self.attempt.id.clone() });
+                actions.push(PodAction::RunPreStop {
+                    container: self.name.to_owned(),
+                    attempt: self.number,
+                    id: self.attempt.id.clone(),
+                });
                 return actions.push(PodAction::WakeAt(self.deadline));
             }
-            Some(HookState::Running) if !expired => return actions.push(PodAction::WakeAt(self.deadline)),
+            Some(HookState::Running) if !expired => {
+                return actions.push(PodAction::WakeAt(self.deadline));
+            }
             // The hook has finished, timed out or does not exist.
             _ => {}
         }
         match termination.and_then(|existing| existing.signalled_at) {
             None if self.may_signal || expired => {
-                actions.push(PodAction::Terminate { container: self.name.to_owned(), attempt: self.number, id: self.attempt.id.clone() });
+                actions.push(PodAction::Terminate {
+                    container: self.name.to_owned(),
+                    attempt: self.number,
+                    id: self.attempt.id.clone(),
+                });
             }
             None => actions.push(PodAction::WakeAt(self.deadline)),
             Some(sent) => {
@@ -201,7 +268,11 @@ impl Target<'_> {
     }
 
     fn kill(&self) -> PodAction {
-        PodAction::Kill { container: self.name.to_owned(), attempt: self.number, id: self.attempt.id.clone() }
+        PodAction::Kill {
+            container: self.name.to_owned(),
+            attempt: self.number,
+            id: self.attempt.id.clone(),
+        }
     }
 }
 

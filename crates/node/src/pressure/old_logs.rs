@@ -42,7 +42,11 @@ mod tests {
     #[test]
     fn removes_logs_only_if_they_cause_pressure() {
         // The deficit is 10, plus 50 of headroom.
-        let shortage = Shortage { signal: Signal::NodeDiskAvailable, threshold: 100, observed: Observed { available: 90, capacity: 1000 } };
+        let shortage = Shortage {
+            signal: Signal::NodeDiskAvailable,
+            threshold: 100,
+            observed: Observed { available: 90, capacity: 1000 },
+        };
         let rows: [(&[i64], i64, &[usize]); 7] = [
             (&[], 0, &[]),
             (&[4, 5], 0, &[]),
@@ -53,7 +57,11 @@ mod tests {
             (&[20, 40, 30], 91, &[]),
         ];
         for (logs, running, expected) in rows {
-            assert_eq!(select_for_removal(logs, running, &shortage), expected, "{logs:?}, {running}");
+            assert_eq!(
+                select_for_removal(logs, running, &shortage),
+                expected,
+                "{logs:?}, {running}"
+            );
         }
     }
 }

@@ -8,10 +8,14 @@ use std::cmp::Reverse;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::quantity::{Quantity, canonical};
 
-use super::signal::{Signal, format_binary};
-use super::state::Shortage;
-use crate::pod::resources::{amount, pod_requests};
-use crate::pod::spec;
+use super::{
+    signal::{Signal, format_binary},
+    state::Shortage,
+};
+use crate::pod::{
+    resources::{amount, pod_requests},
+    spec,
+};
 
 /// Pods of this priority and above are never evicted (upstream's SystemCriticalPriority).
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
@@ -35,7 +39,12 @@ impl Candidate {
             // These resources cannot be requested.
             Signal::NodeInodesFree | Signal::ImageInodesFree | Signal::PidsAvailable => 0,
         };
-        Candidate { uid: pod.metadata.uid.clone().unwrap_or_default(), priority: priority(pod), used, requested }
+        Candidate {
+            uid: pod.metadata.uid.clone().unwrap_or_default(),
+            priority: priority(pod),
+            used,
+            requested,
+        }
     }
 }
 
@@ -51,8 +60,15 @@ pub fn is_critical(pod: &Pod) -> bool {
 /// Sorts the candidates into eviction order.
 pub fn sort(candidates: &mut [Candidate]) {
     candidates.sort_by_cached_key(|candidate| {
-        let excess = candidate.used.map_or(i64::MAX, |used| used.saturating_sub(candidate.requested));
-        (Reverse(candidate.used.is_none()), Reverse(excess > 0), candidate.priority, Reverse(excess), candidate.uid.clone())
+        let excess =
+            candidate.used.map_or(i64::MAX, |used| used.saturating_sub(candidate.requested));
+        (
+            Reverse(candidate.used.is_none()),
+            Reverse(excess > 0),
+            candidate.priority,
+            Reverse(excess),
+            candidate.uid.clone(),
+        )
     });
 }
 
@@ -71,12 +87,16 @@ pub fn eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage
         shortage.signal.format_amount(shortage.observed.available)
     );
     for usage in usages {
-        let requests = spec::find_container(pod, usage.container).and_then(|container| container.resources.as_ref()?.requests.as_ref());
+        let requests = spec::find_container(pod, usage.container)
+            .and_then(|container| container.resources.as_ref()?.requests.as_ref());
         let requested = amount(requests, resource).unwrap_or_default();
         if Quantity::from_value(usage.bytes) > requested {
-            let text = requests.and_then(|requests| canonical(&requests.get(resource)?.0).ok()).unwrap_or_else(|| "0".into());
+            let text = requests
+                .and_then(|requests| canonical(&requests.get(resource)?.0).ok())
+                .unwrap_or_else(|| "0".into());
             message += &format!(
-                "Container {} was using {}, request is {text}, has larger consumption of {resource}. ",
+                "Container {} was using {}, request is {text}, has larger consumption of \
+                 {resource}. ",
                 usage.container,
                 format_binary(usage.bytes)
             );
@@ -88,18 +108,31 @@ pub fn eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage
 /// Returns the rejection message if node pressure prevents admitting the Pod. Memory pressure alone
 /// rejects only BestEffort Pods that do not tolerate it.
 pub fn rejection_message(pod: &Pod, pressures: &super::state::Pressures) -> Option<String> {
-    use super::signal::Pressure;
-    use crate::pod::resources::quality_of_service;
     use k8s_openapi::api::core::v1::Taint;
     use piecework_api::quality_of_service::QualityOfService;
+
+    use super::signal::Pressure;
+    use crate::pod::resources::quality_of_service;
     if pressures.is_empty() || is_critical(pod) {
         return None;
     }
     if pressures.iter().eq([&Pressure::Memory]) {
-        let has_requests = pod.spec.as_ref().is_some_and(|spec| quality_of_service(spec) != QualityOfService::BestEffort);
-        let taint = Taint { key: "node.kubernetes.io/memory-pressure".into(), effect: "NoSchedule".into(), ..Taint::default() };
-        let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-        if has_requests || tolerations.iter().any(|toleration| piecework_api::toleration::tolerates(toleration, &taint)) {
+        let has_requests = pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| quality_of_service(spec) != QualityOfService::BestEffort);
+        let taint = Taint {
+            key: "node.kubernetes.io/memory-pressure".into(),
+            effect: "NoSchedule".into(),
+            ..Taint::default()
+        };
+        let tolerations =
+            pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+        if has_requests
+            || tolerations
+                .iter()
+                .any(|toleration| piecework_api::toleration::tolerates(toleration, &taint))
+        {
             return None;
         }
     }
@@ -112,13 +145,21 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use serde_json::{Value, json};
 
-    use super::super::signal::{Observed, Pressure};
-    use super::*;
+    use super::{
+        super::signal::{Observed, Pressure},
+        *,
+    };
 
     fn pod(uid: &str, priority: i32, memory: &str) -> Pod {
-        let resources = if memory.is_empty() { json!({}) } else { json!({"requests": {"memory": memory}}) };
-        piecework_codec::from_value(json!({"metadata": {"uid": uid},
-            "spec": {"priority": priority, "containers": [{"name": "c", "resources": resources}, {"name": "d"}]}}))
+        let resources =
+            if memory.is_empty() { json!({}) } else { json!({"requests": {"memory": memory}}) };
+        piecework_codec::from_value(json!({
+            "metadata": {"uid": uid},
+            "spec": {
+                "priority": priority,
+                "containers": [{"name": "c", "resources": resources}, {"name": "d"}],
+            },
+        }))
         .unwrap()
     }
 
@@ -136,27 +177,61 @@ mod tests {
         ];
         sort(&mut all);
         let names: Vec<&str> = all.iter().map(|candidate| candidate.uid.as_str()).collect();
-        assert_eq!(names, ["unknown", "far-above", "above", "important-above", "unimportant", "modest", "more-modest"]);
+        assert_eq!(
+            names,
+            [
+                "unknown",
+                "far-above",
+                "above",
+                "important-above",
+                "unimportant",
+                "modest",
+                "more-modest"
+            ]
+        );
         // PIDs cannot be requested, so the order is by priority and then by count.
         let pids = Signal::PidsAvailable;
-        let pid_candidate = |uid, priority, used| Candidate::new(&pod(uid, priority, "1Gi"), pids, Some(used));
-        let mut all = [pid_candidate("few", 0, 2), pid_candidate("many", 0, 2000), pid_candidate("important", 1, 9000)];
+        let pid_candidate =
+            |uid, priority, used| Candidate::new(&pod(uid, priority, "1Gi"), pids, Some(used));
+        let mut all = [
+            pid_candidate("few", 0, 2),
+            pid_candidate("many", 0, 2000),
+            pid_candidate("important", 1, 9000),
+        ];
         sort(&mut all);
         assert_eq!(all.map(|candidate| candidate.uid), ["many", "few", "important"]);
-        assert!(is_critical(&pod("x", CRITICAL_PRIORITY, "")) && !is_critical(&pod("x", CRITICAL_PRIORITY - 1, "")));
+        assert!(
+            is_critical(&pod("x", CRITICAL_PRIORITY, ""))
+                && !is_critical(&pod("x", CRITICAL_PRIORITY - 1, ""))
+        );
     }
 
     #[test]
     fn messages_match_upstream() {
-        let shortage = |signal, threshold, available| Shortage { signal, threshold, observed: Observed { available, capacity: 1 << 34 } };
-        let usages = [ContainerUsage { container: "c", bytes: 40 << 20 }, ContainerUsage { container: "d", bytes: 0 }];
+        let shortage = |signal, threshold, available| Shortage {
+            signal,
+            threshold,
+            observed: Observed { available, capacity: 1 << 34 },
+        };
+        let usages = [
+            ContainerUsage { container: "c", bytes: 40 << 20 },
+            ContainerUsage { container: "d", bytes: 0 },
+        ];
         assert_eq!(
-            eviction_message(&pod("p", 0, "30720Ki"), &shortage(Signal::MemoryAvailable, 100 << 20, (99 << 20) + 1024), &usages),
+            eviction_message(
+                &pod("p", 0, "30720Ki"),
+                &shortage(Signal::MemoryAvailable, 100 << 20, (99 << 20) + 1024),
+                &usages
+            ),
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 101377Ki. \
              Container c was using 40Mi, request is 30Mi, has larger consumption of memory. "
         );
         assert_eq!(
-            eviction_message(&pod("p", 0, "40Mi"), &shortage(Signal::MemoryAvailable, 1, 0), &usages),
+            eviction_message(
+                &pod("p", 0, "40Mi"),
+                &shortage(Signal::MemoryAvailable, 1, 0),
+                &usages
+            ),
             "The node was low on resource: memory. Threshold quantity: 1, available: 0. "
         );
         assert_eq!(
@@ -164,8 +239,12 @@ mod tests {
             "The node was low on resource: pids. Threshold quantity: 2048, available: 5. "
         );
         assert!(
-            eviction_message(&pod("p", 0, ""), &shortage(Signal::ImageDiskAvailable, 1, 0), &usages)
-                .contains("request is 0, has larger consumption of ephemeral-storage. ")
+            eviction_message(
+                &pod("p", 0, ""),
+                &shortage(Signal::ImageDiskAvailable, 1, 0),
+                &usages
+            )
+            .contains("request is 0, has larger consumption of ephemeral-storage. ")
         );
     }
 
@@ -183,8 +262,16 @@ mod tests {
             (vec![], best_effort(), None),
             (vec![memory], best_effort(), Some("The node had condition: [MemoryPressure]. ")),
             (vec![memory], pod("p", 0, "1Mi"), None),
-            (vec![memory], with(best_effort(), tolerant("node.kubernetes.io/memory-pressure")), None),
-            (vec![memory, pid], pod("p", 0, "1Mi"), Some("The node had condition: [MemoryPressure PIDPressure]. ")),
+            (
+                vec![memory],
+                with(best_effort(), tolerant("node.kubernetes.io/memory-pressure")),
+                None,
+            ),
+            (
+                vec![memory, pid],
+                pod("p", 0, "1Mi"),
+                Some("The node had condition: [MemoryPressure PIDPressure]. "),
+            ),
             (
                 vec![disk],
                 with(pod("p", 0, "1Mi"), tolerant("node.kubernetes.io/disk-pressure")),
@@ -193,7 +280,11 @@ mod tests {
             (vec![disk], pod("p", CRITICAL_PRIORITY, ""), None),
         ];
         for (pressures, pod, expected) in cases {
-            assert_eq!(rejection_message(&pod, &pressures.iter().copied().collect()).as_deref(), expected, "{pressures:?}");
+            assert_eq!(
+                rejection_message(&pod, &pressures.iter().copied().collect()).as_deref(),
+                expected,
+                "{pressures:?}"
+            );
         }
     }
 }

@@ -121,8 +121,15 @@ mod tests {
 
     #[test]
     fn formats_amounts() {
-        let cases =
-            [(0, "0"), (1, "1"), (1024, "1Ki"), (1536, "1536"), (100 << 20, "100Mi"), (3 << 40, "3Ti"), ((100 << 20) + 1024, "102401Ki")];
+        let cases = [
+            (0, "0"),
+            (1, "1"),
+            (1024, "1Ki"),
+            (1536, "1536"),
+            (100 << 20, "100Mi"),
+            (3 << 40, "3Ti"),
+            ((100 << 20) + 1024, "102401Ki"),
+        ];
         for (bytes, text) in cases {
             assert_eq!(format_binary(bytes), text);
         }

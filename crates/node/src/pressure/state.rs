@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::signal::{Observations, Observed, Pressure, Signal};
-use super::threshold::Thresholds;
+use super::{
+    signal::{Observations, Observed, Pressure, Signal},
+    threshold::Thresholds,
+};
 
 /// The set of active pressure conditions.
 pub type Pressures = BTreeSet<Pressure>;
@@ -39,7 +41,13 @@ pub struct Evaluation {
 impl State {
     /// Evaluates `thresholds` against `observations`, keeping each condition for `transition` after
     /// it was last seen.
-    pub fn evaluate(&mut self, thresholds: &Thresholds, observations: &Observations, transition: SignedDuration, now: Timestamp) -> Evaluation {
+    pub fn evaluate(
+        &mut self,
+        thresholds: &Thresholds,
+        observations: &Observations,
+        transition: SignedDuration,
+        now: Timestamp,
+    ) -> Evaluation {
         let mut shortage = None;
         let mut pressures = Pressures::new();
         for (threshold, observed) in thresholds.met(observations) {
@@ -47,7 +55,11 @@ impl State {
             self.last_seen.insert(pressure, now);
             pressures.insert(pressure);
             let minimum = threshold.amount(observed.capacity);
-            shortage.get_or_insert(Shortage { signal: threshold.signal, threshold: minimum, observed });
+            shortage.get_or_insert(Shortage {
+                signal: threshold.signal,
+                threshold: minimum,
+                observed,
+            });
         }
         // Drop future timestamps, so that a backward clock jump cannot prolong a condition.
         self.last_seen.retain(|_, seen| *seen <= now && now.duration_since(*seen) < transition);
@@ -65,18 +77,33 @@ mod tests {
 
     #[test]
     fn pressure_starts_immediately_and_clears_after_transition() {
-        let thresholds: Thresholds = "memory.available<100,nodefs.available<50%,pid.available<10".parse().unwrap();
+        let thresholds: Thresholds =
+            "memory.available<100,nodefs.available<50%,pid.available<10".parse().unwrap();
         let transition = SignedDuration::from_secs(300);
         let observe = |memory: i64, disk: i64, pids: i64| -> Observations {
-            [(Signal::MemoryAvailable, memory), (Signal::NodeDiskAvailable, disk), (Signal::PidsAvailable, pids)]
-                .map(|(signal, available)| (signal, Observed { available, capacity: 1000 }))
-                .into()
+            [
+                (Signal::MemoryAvailable, memory),
+                (Signal::NodeDiskAvailable, disk),
+                (Signal::PidsAvailable, pids),
+            ]
+            .map(|(signal, available)| (signal, Observed { available, capacity: 1000 }))
+            .into()
         };
         // (second, observations, expected pressures, expected shortage)
         let rows: &[Row<'_>] = &[
             (0, observe(100, 500, 10), &[], None),
-            (10, observe(99, 500, 9), &[Pressure::Memory, Pressure::Pid], Some((Signal::MemoryAvailable, 100))),
-            (20, observe(100, 499, 9), &[Pressure::Memory, Pressure::Disk, Pressure::Pid], Some((Signal::NodeDiskAvailable, 500))),
+            (
+                10,
+                observe(99, 500, 9),
+                &[Pressure::Memory, Pressure::Pid],
+                Some((Signal::MemoryAvailable, 100)),
+            ),
+            (
+                20,
+                observe(100, 499, 9),
+                &[Pressure::Memory, Pressure::Disk, Pressure::Pid],
+                Some((Signal::NodeDiskAvailable, 500)),
+            ),
             (309, observe(100, 500, 10), &[Pressure::Memory, Pressure::Disk, Pressure::Pid], None),
             (310, observe(100, 500, 10), &[Pressure::Disk, Pressure::Pid], None),
             (320, observe(100, 500, 10), &[], None),
@@ -85,14 +112,35 @@ mod tests {
         ];
         let mut state = State::default();
         for (second, observations, pressures, shortage) in rows {
-            let evaluation = state.evaluate(&thresholds, observations, transition, Timestamp::from_second(*second).unwrap());
+            let evaluation = state.evaluate(
+                &thresholds,
+                observations,
+                transition,
+                Timestamp::from_second(*second).unwrap(),
+            );
             assert_eq!(evaluation.pressures, pressures.iter().copied().collect(), "{second}");
-            assert_eq!(evaluation.shortage.map(|shortage| (shortage.signal, shortage.threshold)), *shortage, "{second}");
+            assert_eq!(
+                evaluation.shortage.map(|shortage| (shortage.signal, shortage.threshold)),
+                *shortage,
+                "{second}"
+            );
         }
         let mut state = State::default();
         let evaluate = |state: &mut State, pids| {
-            state.evaluate(&thresholds, &observe(100, 500, pids), SignedDuration::ZERO, Timestamp::from_second(0).unwrap()).pressures.len()
+            state
+                .evaluate(
+                    &thresholds,
+                    &observe(100, 500, pids),
+                    SignedDuration::ZERO,
+                    Timestamp::from_second(0).unwrap(),
+                )
+                .pressures
+                .len()
         };
-        assert_eq!((evaluate(&mut state, 9), evaluate(&mut state, 10)), (1, 0), "without a transition period, pressure clears immediately");
+        assert_eq!(
+            (evaluate(&mut state, 9), evaluate(&mut state, 10)),
+            (1, 0),
+            "without a transition period, pressure clears immediately"
+        );
     }
 }

@@ -7,8 +7,10 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use piecework_api::quantity::Quantity;
 
 use super::signal::format_binary;
-use crate::pod::resources::{amount, peak};
-use crate::pod::spec;
+use crate::pod::{
+    resources::{amount, peak},
+    spec,
+};
 
 const RESOURCE: &str = "ephemeral-storage";
 
@@ -24,7 +26,9 @@ pub struct Usage {
 /// emptyDir volumes that are on disk.
 pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
-    volumes.iter().filter(|volume| volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref() != Some("Memory")))
+    volumes.iter().filter(|volume| {
+        volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref() != Some("Memory"))
+    })
 }
 
 fn size_limit(volume: &Volume) -> Option<&str> {
@@ -40,34 +44,55 @@ fn limit(container: &Container) -> Option<(Quantity, &str)> {
 /// Returns `true` if the Pod has any storage limit and therefore needs measuring.
 pub fn is_limited(pod: &Pod) -> bool {
     let Some(pod_spec) = pod.spec.as_ref() else { return false };
-    volumes(pod).any(|volume| size_limit(volume).is_some()) || spec::all_containers(pod_spec).any(|container| limit(container).is_some())
+    volumes(pod).any(|volume| size_limit(volume).is_some())
+        || spec::all_containers(pod_spec).any(|container| limit(container).is_some())
 }
 
 /// Returns the eviction message if the Pod exceeds a limit.
 pub fn check(pod: &Pod, usage: &Usage) -> Option<String> {
     let pod_spec = pod.spec.as_ref()?;
-    let exceeds = |used: u64, limit: Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
+    let exceeds =
+        |used: u64, limit: Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
     for volume in volumes(pod) {
         let Some(text) = size_limit(volume) else { continue };
         let used = usage.volumes.get(&volume.name).copied().unwrap_or(0);
         if Quantity::parse(text).is_ok_and(|limit| limit.value() > 0 && exceeds(used, limit)) {
-            return Some(format!("Usage of EmptyDir volume {:?} exceeds the limit {text:?}. ", volume.name));
+            return Some(format!(
+                "Usage of EmptyDir volume {:?} exceeds the limit {text:?}. ",
+                volume.name
+            ));
         }
     }
-    let used = usage.containers.values().chain(usage.volumes.values()).fold(0_u64, |sum, bytes| sum.saturating_add(*bytes));
+    let used = usage
+        .containers
+        .values()
+        .chain(usage.volumes.values())
+        .fold(0_u64, |sum, bytes| sum.saturating_add(*bytes));
     // The Pod has a limit if any container does. Containers without one contribute zero.
     if let Some((_, text)) = spec::all_containers(pod_spec).find_map(limit)
-        && let Some(total) = peak(pod_spec, |container| Some(limit(container).map_or(0, |(limit, _)| limit.value())))
+        && let Some(total) =
+            peak(pod_spec, |container| Some(limit(container).map_or(0, |(limit, _)| limit.value())))
         && exceeds(used, Quantity::from_value(total))
     {
-        let total = if text.ends_with('i') { format_binary(total) } else { Quantity::from_value(total).to_string() };
-        return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
+        let total = if text.ends_with('i') {
+            format_binary(total)
+        } else {
+            Quantity::from_value(total).to_string()
+        };
+        return Some(format!(
+            "Pod ephemeral local storage usage exceeds the total limit of containers {total}. "
+        ));
     }
     // As upstream, init containers and sidecars are held to the Pod's limit only.
     for container in &pod_spec.containers {
-        let Some((limit, text)) = limit(container).filter(|(limit, _)| limit.value() != 0) else { continue };
+        let Some((limit, text)) = limit(container).filter(|(limit, _)| limit.value() != 0) else {
+            continue;
+        };
         if exceeds(usage.containers.get(&container.name).copied().unwrap_or(0), limit) {
-            return Some(format!("Container {} exceeded its local ephemeral storage limit {text:?}. ", container.name));
+            return Some(format!(
+                "Container {} exceeded its local ephemeral storage limit {text:?}. ",
+                container.name
+            ));
         }
     }
     None
@@ -83,11 +108,16 @@ mod tests {
     #[test]
     fn detects_exceeded_limits() {
         let limited = |limit: &str| json!({"limits": {"ephemeral-storage": limit}});
-        let pod = |a: serde_json::Value, b: serde_json::Value, empty_dir: serde_json::Value| -> Pod {
-            piecework_codec::from_value(json!({"spec": {"containers": [{"name": "a", "resources": a}, {"name": "b", "resources": b}],
-                "volumes": [{"name": "v", "emptyDir": empty_dir}]}}))
+        let pod =
+            |a: serde_json::Value, b: serde_json::Value, empty_dir: serde_json::Value| -> Pod {
+                piecework_codec::from_value(json!({
+                "spec": {
+                    "containers": [{"name": "a", "resources": a}, {"name": "b", "resources": b}],
+                    "volumes": [{"name": "v", "emptyDir": empty_dir}],
+                },
+            }))
             .unwrap()
-        };
+            };
         let none = || json!({});
         // Pod, bytes of container a and of volume v, message
         let cases = [
@@ -99,13 +129,20 @@ mod tests {
                 (1 << 20) + 1,
                 Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "),
             ),
-            (pod(none(), none(), json!({"sizeLimit": "1Mi", "medium": "Memory"})), 0, 2 << 20, None),
+            (
+                pod(none(), none(), json!({"sizeLimit": "1Mi", "medium": "Memory"})),
+                0,
+                2 << 20,
+                None,
+            ),
             (pod(limited("1Mi"), none(), none()), 1 << 20, 0, None),
             (
                 pod(limited("1Mi"), none(), none()),
                 1 << 19,
                 1 << 20,
-                Some("Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. "),
+                Some(
+                    "Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. ",
+                ),
             ),
             (
                 pod(limited("1Mi"), limited("4Mi"), none()),
@@ -115,35 +152,64 @@ mod tests {
             ),
         ];
         for (pod, container, volume, expected) in cases {
-            let usage = Usage { containers: [("a".to_owned(), container)].into(), volumes: [("v".to_owned(), volume)].into() };
+            let usage = Usage {
+                containers: [("a".to_owned(), container)].into(),
+                volumes: [("v".to_owned(), volume)].into(),
+            };
             assert_eq!(check(&pod, &usage).as_deref(), expected, "{container} {volume}");
         }
-        assert!(!is_limited(&pod(none(), none(), none())) && is_limited(&pod(none(), limited("1"), none())));
+        assert!(
+            !is_limited(&pod(none(), none(), none()))
+                && is_limited(&pod(none(), limited("1"), none()))
+        );
     }
 
     #[test]
     fn limits_of_init_containers_and_sidecars_count() {
-        let container = |name: &str, limit: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": limit}}});
+        let container = |name: &str, limit: &str| {
+            json!({
+                "name": name,
+                "resources": {"limits": {"ephemeral-storage": limit}},
+            })
+        };
         let mut sidecar = container("side", "2Mi");
         sidecar["restartPolicy"] = json!("Always");
         // init containers, MiB of container app and of container side, message
         let cases = [
             (json!([sidecar]), 0, 3, None),
-            (json!([sidecar]), 2, 0, Some("Container app exceeded its local ephemeral storage limit \"1Mi\". ")),
-            (json!([sidecar]), 0, 4, Some("Pod ephemeral local storage usage exceeds the total limit of containers 3Mi. ")),
+            (
+                json!([sidecar]),
+                2,
+                0,
+                Some("Container app exceeded its local ephemeral storage limit \"1Mi\". "),
+            ),
+            (
+                json!([sidecar]),
+                0,
+                4,
+                Some(
+                    "Pod ephemeral local storage usage exceeds the total limit of containers 3Mi. ",
+                ),
+            ),
             (json!([container("init", "8Mi")]), 1, 7, None),
             (json!([sidecar, container("init", "8Mi")]), 1, 9, None),
             (
                 json!([sidecar, container("init", "8Mi")]),
                 1,
                 10,
-                Some("Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. "),
+                Some(
+                    "Pod ephemeral local storage usage exceeds the total limit of containers \
+                     10Mi. ",
+                ),
             ),
         ];
         for (init, app, side, expected) in cases {
             let spec = json!({"initContainers": init, "containers": [container("app", "1Mi")]});
             let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();
-            let usage = Usage { containers: [("app".to_owned(), app << 20), ("side".to_owned(), side << 20)].into(), ..Usage::default() };
+            let usage = Usage {
+                containers: [("app".to_owned(), app << 20), ("side".to_owned(), side << 20)].into(),
+                ..Usage::default()
+            };
             assert_eq!(check(&pod, &usage).as_deref(), expected, "{init} {app} {side}");
         }
     }

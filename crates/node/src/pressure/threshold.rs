@@ -1,8 +1,7 @@
 //! Parses and evaluates `--eviction-hard` thresholds, such as
 //! `memory.available<100Mi,nodefs.available<10%`.
 
-use std::fmt;
-use std::str::FromStr;
+use std::{fmt, str::FromStr};
 
 use piecework_api::quantity::{Quantity, canonical};
 
@@ -13,8 +12,7 @@ use super::signal::{Observations, Observed, Signal};
 /// Memory matches upstream. Disk thresholds are below upstream's 10% and 15%, because a developer's
 /// 1 TB disk at 90% is no reason to evict Jobs. Upstream has no PID threshold; this one equals the
 /// share of PIDs that Pods cannot use.
-pub const DEFAULT: &str =
-    "memory.available<100Mi,nodefs.available<2%,nodefs.inodesFree<1%,imagefs.available<2%,imagefs.inodesFree<1%,pid.available<10%";
+pub const DEFAULT: &str = "memory.available<100Mi,nodefs.available<2%,nodefs.inodesFree<1%,imagefs.available<2%,imagefs.inodesFree<1%,pid.available<10%";
 
 const NANO: i128 = 1_000_000_000;
 
@@ -51,7 +49,9 @@ impl Threshold {
     pub fn amount(&self, capacity: i64) -> i64 {
         match self.minimum {
             Minimum::Amount(amount) => amount,
-            Minimum::Percent(share) => i64::try_from(i128::from(capacity) * share / (100 * NANO)).unwrap_or(i64::MAX),
+            Minimum::Percent(share) => {
+                i64::try_from(i128::from(capacity) * share / (100 * NANO)).unwrap_or(i64::MAX)
+            }
         }
     }
 
@@ -63,7 +63,10 @@ impl Threshold {
 
 impl Thresholds {
     /// Returns the thresholds that are met, with their measurements.
-    pub fn met<'a>(&'a self, observations: &'a Observations) -> impl Iterator<Item = (&'a Threshold, Observed)> {
+    pub fn met<'a>(
+        &'a self,
+        observations: &'a Observations,
+    ) -> impl Iterator<Item = (&'a Threshold, Observed)> {
         self.0
             .iter()
             .filter_map(|threshold| Some((threshold, *observations.get(&threshold.signal)?)))
@@ -82,7 +85,13 @@ pub enum ParseError {
     #[error("{0:?} is not SIGNAL<QUANTITY, such as memory.available<100Mi")]
     Malformed(String),
     /// An entry names an unknown signal.
-    #[error("unsupported eviction signal {:?}: it is one of {}", .0, Signal::ALL.map(|signal| signal.name()).join(", "))]
+    #[
+        error(
+            "unsupported eviction signal {:?}: it is one of {}",
+            .0,
+            Signal::ALL.map(|signal| signal.name()).join(", ")
+        )
+    ]
     UnsupportedSignal(String),
     /// Two entries name the same signal.
     #[error("duplicate eviction threshold specified for {}", .0.name())]
@@ -98,13 +107,17 @@ impl FromStr for Thresholds {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut all: Vec<Threshold> = Vec::new();
         for statement in text.split(',').map(str::trim).filter(|statement| !statement.is_empty()) {
-            let (name, value) = statement.split_once('<').ok_or_else(|| ParseError::Malformed(statement.to_owned()))?;
+            let (name, value) = statement
+                .split_once('<')
+                .ok_or_else(|| ParseError::Malformed(statement.to_owned()))?;
             let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name.trim());
-            let signal = signal.ok_or_else(|| ParseError::UnsupportedSignal(name.trim().to_owned()))?;
+            let signal =
+                signal.ok_or_else(|| ParseError::UnsupportedSignal(name.trim().to_owned()))?;
             if all.iter().any(|threshold| threshold.signal == signal) {
                 return Err(ParseError::DuplicateSignal(signal));
             }
-            let parsed = parse_minimum(value.trim()).map_err(|reason| ParseError::InvalidValue { signal, reason })?;
+            let parsed = parse_minimum(value.trim())
+                .map_err(|reason| ParseError::InvalidValue { signal, reason })?;
             all.extend(parsed.map(|(minimum, text)| Threshold { signal, minimum, text }));
         }
         all.sort_by_key(|threshold| threshold.signal);
@@ -126,12 +139,19 @@ fn parse_minimum(text: &str) -> Result<Option<(Minimum, String)>, String> {
     if quantity.is_negative() {
         return Err(format!("{text:?} is negative"));
     }
-    Ok(Some((Minimum::Amount(quantity.value()), canonical(text).map_err(|error| error.to_string())?)))
+    Ok(Some((
+        Minimum::Amount(quantity.value()),
+        canonical(text).map_err(|error| error.to_string())?,
+    )))
 }
 
 impl fmt::Display for Thresholds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<String> = self.0.iter().map(|threshold| format!("{}<{}", threshold.signal.name(), threshold.text)).collect();
+        let all: Vec<String> = self
+            .0
+            .iter()
+            .map(|threshold| format!("{}<{}", threshold.signal.name(), threshold.text))
+            .collect();
         f.write_str(&all.join(","))
     }
 }
@@ -146,13 +166,20 @@ mod tests {
         assert_eq!(Thresholds::default().to_string(), DEFAULT);
         let cases = [
             ("", ""),
-            ("pid.available<1000, memory.available<1024Mi", "memory.available<1Gi,pid.available<1k"),
+            (
+                "pid.available<1000, memory.available<1024Mi",
+                "memory.available<1Gi,pid.available<1k",
+            ),
             ("nodefs.available<7.5%", "nodefs.available<7.5%"),
             ("nodefs.available<0%,imagefs.available<100%", ""),
         ];
         for (text, expected) in cases {
             let parsed: Thresholds = text.parse().unwrap();
-            assert_eq!(parsed.to_string().replace("pid.available<1000", "pid.available<1k"), expected, "{text}");
+            assert_eq!(
+                parsed.to_string().replace("pid.available<1000", "pid.available<1k"),
+                expected,
+                "{text}"
+            );
             assert_eq!(parsed.is_empty(), expected.is_empty());
         }
         let invalid = [
@@ -184,9 +211,14 @@ mod tests {
         for (text, available, capacity, met) in cases {
             let thresholds: Thresholds = text.parse().unwrap();
             let threshold = &thresholds.0[0];
-            let observations = Observations::from([(threshold.signal, Observed { available, capacity })]);
+            let observations =
+                Observations::from([(threshold.signal, Observed { available, capacity })]);
             assert_eq!(thresholds.met(&observations).count() == 1, met, "{text} {available}");
-            assert_eq!(thresholds.met(&Observations::new()).count(), 0, "missing measurements do not meet a threshold");
+            assert_eq!(
+                thresholds.met(&Observations::new()).count(),
+                0,
+                "missing measurements do not meet a threshold"
+            );
         }
     }
 }

@@ -5,13 +5,16 @@ use std::pin::pin;
 use futures::future::join;
 use k8s_openapi::api::core::v1::ExecAction;
 use piecework_runtime::{ExecSpec, Output};
-use tokio::io::{AsyncReadExt, copy, sink};
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt, copy, sink},
+    time::timeout,
+};
 
-use super::http::Purpose;
-use super::{HandlerResult, Endpoint, Failure};
-use crate::context::Context;
-use crate::limits::{HANDLER_OUTPUT_GRACE, PROBE_BODY_BYTES};
+use super::{Endpoint, Failure, HandlerResult, http::Purpose};
+use crate::{
+    context::Context,
+    limits::{HANDLER_OUTPUT_GRACE, PROBE_BODY_BYTES},
+};
 
 /// Runs the command in the container and returns the start of its output.
 ///
@@ -19,7 +22,12 @@ use crate::limits::{HANDLER_OUTPUT_GRACE, PROBE_BODY_BYTES};
 ///
 /// Returns [`Failure::Unhealthy`] for a non-zero exit code and [`Failure::Internal`] if the command
 /// cannot be run.
-pub async fn run(context: &Context, endpoint: Endpoint<'_>, action: &ExecAction, purpose: Purpose) -> HandlerResult {
+pub async fn run(
+    context: &Context,
+    endpoint: Endpoint<'_>,
+    action: &ExecAction,
+    purpose: Purpose,
+) -> HandlerResult {
     let args = action.command.clone().unwrap_or_default();
     // Kill a probe that times out, or its processes would pile up.
     let spec = ExecSpec { args, kill_on_drop: true, ..ExecSpec::default() };
@@ -28,7 +36,10 @@ pub async fn run(context: &Context, endpoint: Endpoint<'_>, action: &ExecAction,
     let (mut stdout_bytes, mut stderr_bytes, mut exit) = (Vec::new(), Vec::new(), process.exit);
     let (mut stdout, mut stderr) = (process.stdout, process.stderr);
     let code = {
-        let mut output = pin!(join(capture_prefix(&mut stdout, &mut stdout_bytes), capture_prefix(&mut stderr, &mut stderr_bytes)));
+        let mut output = pin!(join(
+            capture_prefix(&mut stdout, &mut stdout_bytes),
+            capture_prefix(&mut stderr, &mut stderr_bytes)
+        ));
         tokio::select! {
             biased;
             _ = &mut output => exit.await,
@@ -40,11 +51,15 @@ pub async fn run(context: &Context, endpoint: Endpoint<'_>, action: &ExecAction,
     };
     // Keep draining a hook's output, or its background processes would die on their next write.
     // These tasks last until the container exits, so they would pile up for probes.
-    for mut stream in [stdout, stderr].into_iter().flatten().filter(|_| purpose == Purpose::Lifecycle) {
+    for mut stream in
+        [stdout, stderr].into_iter().flatten().filter(|_| purpose == Purpose::Lifecycle)
+    {
         tokio::spawn(async move { copy(&mut stream, &mut sink()).await });
     }
     // Keep the output verbatim, since clients match on Event messages.
-    let text = [stdout_bytes, stderr_bytes].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    let text = [stdout_bytes, stderr_bytes]
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        .concat();
     if code.map_err(internal)? == 0 { Ok(text) } else { Err(Failure::Unhealthy(text)) }
 }
 

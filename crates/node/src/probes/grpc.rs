@@ -3,20 +3,26 @@
 //! The container is untrusted, so the response is limited to [`PROBE_BODY_BYTES`] and no task
 //! outlives the probe. Failure messages match the kubelet's.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{
+    Arc, Mutex, PoisonError, Weak,
+    atomic::{AtomicBool, Ordering},
+};
 
 use http_body_util::{BodyExt, Limited};
-use hyper::body::{Frame, Incoming};
-use hyper::header::{HeaderMap, HeaderValue, USER_AGENT};
-use hyper::{Request, Response, Uri, rt::Executor};
+use hyper::{
+    Request, Response, Uri,
+    body::{Frame, Incoming},
+    header::{HeaderMap, HeaderValue, USER_AGENT},
+    rt::Executor,
+};
 use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 use tonic::{Code, Status, body::Body};
-use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
+use tonic_health::pb::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+};
 
-use super::http::Purpose;
-use super::{HandlerResult, Failure, authority, tcp};
+use super::{Failure, HandlerResult, authority, http::Purpose, tcp};
 use crate::limits::{GRPC_CONNECT_RETRY, PROBE_BODY_BYTES};
 
 /// The response headers and trailers that a health check needs. Containers are untrusted, so
@@ -54,21 +60,32 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
     let tasks = Arc::default();
     let executor = ScopedExecutor(Arc::downgrade(&tasks));
     let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(executor.clone(), TokioIo::new(stream)).await.map_err(to_failure)?;
+        hyper::client::conn::http2::handshake(executor.clone(), TokioIo::new(stream))
+            .await
+            .map_err(to_failure)?;
     executor.execute(connection);
 
-    let origin = Uri::try_from(format!("http://{}", authority(host, port))).map_err(|error| Failure::Internal(error.to_string()))?;
-    let user_agent = HeaderValue::try_from(Purpose::Probe.user_agent()).map_err(|error| Failure::Internal(error.to_string()))?;
+    let origin = Uri::try_from(format!("http://{}", authority(host, port)))
+        .map_err(|error| Failure::Internal(error.to_string()))?;
+    let user_agent = HeaderValue::try_from(Purpose::Probe.user_agent())
+        .map_err(|error| Failure::Internal(error.to_string()))?;
     let transport = tower::service_fn(move |mut request: Request<Body>| {
         request.headers_mut().insert(USER_AGENT, user_agent.clone());
         let response = sender.send_request(request);
         async move { response.await.map(sanitize_response) }
     });
-    let mut client = HealthClient::with_origin(transport, origin).max_decoding_message_size(PROBE_BODY_BYTES);
-    let response = client.check(HealthCheckRequest { service: service.to_owned() }).await.map_err(describe_status)?;
+    let mut client =
+        HealthClient::with_origin(transport, origin).max_decoding_message_size(PROBE_BODY_BYTES);
+    let response = client
+        .check(HealthCheckRequest { service: service.to_owned() })
+        .await
+        .map_err(describe_status)?;
     match response.get_ref().status() {
         ServingStatus::Serving => Ok("service healthy".into()),
-        status => Err(Failure::Unhealthy(format!("service unhealthy (responded with {:?})", status.as_str_name()))),
+        status => Err(Failure::Unhealthy(format!(
+            "service unhealthy (responded with {:?})",
+            status.as_str_name()
+        ))),
     }
 }
 
@@ -81,19 +98,22 @@ fn filter_headers(headers: &HeaderMap) -> HeaderMap {
 fn sanitize_response(mut response: Response<Incoming>) -> Response<Body> {
     *response.headers_mut() = filter_headers(response.headers());
     response.map(|body| {
-        Body::new(Limited::new(body, PROBE_BODY_BYTES).map_frame(|frame| match frame.into_trailers() {
-            Ok(trailers) => Frame::trailers(filter_headers(&trailers)),
-            Err(data) => data,
-        }))
+        Body::new(Limited::new(body, PROBE_BODY_BYTES).map_frame(
+            |frame| match frame.into_trailers() {
+                Ok(trailers) => Frame::trailers(filter_headers(&trailers)),
+                Err(data) => data,
+            },
+        ))
     })
 }
 
 fn describe_status(status: Status) -> Failure {
     let message = status.message();
     match status.code() {
-        Code::Unimplemented => {
-            Failure::Unhealthy(format!("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"))
-        }
+        Code::Unimplemented => Failure::Unhealthy(format!(
+            "error: this server does not implement the grpc health protocol \
+             (grpc.health.v1.Health): {message}"
+        )),
         // The only error code that grpc-go spells differently.
         Code::Cancelled => to_failure(format!("rpc error: code = Canceled desc = {message}")),
         code => to_failure(format!("rpc error: code = {code:?} desc = {message}")),
@@ -119,30 +139,50 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             let endless = hyper::service::service_fn(|_| async {
-                let frames = futures::stream::repeat_with(|| Ok::<_, std::io::Error>(hyper::body::Frame::data(Bytes::from(vec![0; 1024]))));
-                Ok::<_, std::io::Error>(hyper::Response::new(http_body_util::StreamBody::new(frames)))
+                let frames = futures::stream::repeat_with(|| {
+                    Ok::<_, std::io::Error>(hyper::body::Frame::data(Bytes::from(vec![0; 1024])))
+                });
+                Ok::<_, std::io::Error>(hyper::Response::new(http_body_util::StreamBody::new(
+                    frames,
+                )))
             });
             let stream = TokioIo::new(listener.accept().await.unwrap().0);
-            hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, endless).await
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                .serve_connection(stream, endless)
+                .await
         });
         let result = check("127.0.0.1", port, "", &AtomicBool::new(false)).await;
-        assert!(matches!(&result, Err(Failure::Unhealthy(message)) if message.contains("length limit")), "{result:?}");
+        assert!(
+            matches!(&result, Err(Failure::Unhealthy(message)) if message.contains("length limit")),
+            "{result:?}"
+        );
     }
 
-    /// Probes a server that sends `body` and `trailers`, or a trailers-only response if `body` is empty.
-    async fn probe(body: &'static [u8], trailers: &[(&'static str, &'static str)]) -> HandlerResult {
-        let trailers: HeaderMap =
-            trailers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect();
+    /// Probes a server that sends `body` and `trailers`, or a trailers-only response if `body` is
+    /// empty.
+    async fn probe(
+        body: &'static [u8],
+        trailers: &[(&'static str, &'static str)],
+    ) -> HandlerResult {
+        let trailers: HeaderMap = trailers
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .collect();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let trailers = trailers.clone();
             async move {
-                assert_eq!(request.into_body().collect().await?.to_bytes().as_ref(), b"\0\0\0\0\x04\x0a\x02ab");
+                assert_eq!(
+                    request.into_body().collect().await?.to_bytes().as_ref(),
+                    b"\0\0\0\0\x04\x0a\x02ab"
+                );
                 let mut response = Response::new(Body::empty());
                 if body.is_empty() {
                     *response.headers_mut() = trailers;
                 } else {
-                    let frames = [Frame::data(Bytes::from(body)), Frame::trailers(trailers)].map(Ok::<_, Status>);
-                    *response.body_mut() = Body::new(http_body_util::StreamBody::new(futures::stream::iter(frames)));
+                    let frames = [Frame::data(Bytes::from(body)), Frame::trailers(trailers)]
+                        .map(Ok::<_, Status>);
+                    *response.body_mut() =
+                        Body::new(http_body_util::StreamBody::new(futures::stream::iter(frames)));
                 }
                 Ok::<_, hyper::Error>(response)
             }
@@ -151,7 +191,9 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             let stream = TokioIo::new(listener.accept().await.unwrap().0);
-            hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                .serve_connection(stream, service)
+                .await
         });
         check("127.0.0.1", port, "ab", &AtomicBool::new(false)).await
     }
@@ -166,7 +208,8 @@ mod tests {
             ("5", "unknown service", "rpc error: code = NotFound desc = unknown service"),
             ("12", "no", "(grpc.health.v1.Health): no"),
         ] {
-            let failure = probe(&[], &[("grpc-status", code), ("grpc-message", message)]).await.unwrap_err();
+            let failure =
+                probe(&[], &[("grpc-status", code), ("grpc-message", message)]).await.unwrap_err();
             assert!(failure.text().ends_with(expected), "{failure:?}");
         }
     }
@@ -175,8 +218,13 @@ mod tests {
     async fn succeeds_only_when_serving() {
         let ok = [("grpc-status", "0")];
         assert_eq!(probe(SERVING, &ok).await.unwrap(), "service healthy");
-        for (body, status) in [(&[0_u8, 0, 0, 0, 0][..], "UNKNOWN"), (&[0, 0, 0, 0, 2, 8, 2], "NOT_SERVING")] {
-            assert_eq!(probe(body, &ok).await.unwrap_err().text(), format!("service unhealthy (responded with {status:?})"));
+        for (body, status) in
+            [(&[0_u8, 0, 0, 0, 0][..], "UNKNOWN"), (&[0, 0, 0, 0, 2, 8, 2], "NOT_SERVING")]
+        {
+            assert_eq!(
+                probe(body, &ok).await.unwrap_err().text(),
+                format!("service unhealthy (responded with {status:?})")
+            );
         }
         assert!(probe(&[1, 0, 0, 0, 2, 8, 1], &ok).await.is_err(), "compressed");
         assert!(probe(&[0, 0], &ok).await.is_err(), "truncated");
@@ -185,7 +233,8 @@ mod tests {
 
     #[test]
     fn drops_headers_that_are_not_needed() {
-        let response = Response::builder().header("grpc-status", "0").header("x-trace", "1").body(()).unwrap();
+        let response =
+            Response::builder().header("grpc-status", "0").header("x-trace", "1").body(()).unwrap();
         assert_eq!(filter_headers(response.headers()).keys().collect::<Vec<_>>(), ["grpc-status"]);
     }
 

@@ -5,38 +5,77 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 
-use super::http::Purpose;
-use super::{HandlerResult, Endpoint, Failure, exec, http};
-use crate::context::Context;
-use crate::context::events;
-use crate::pod::attempt::HookState;
-use crate::pod::spec;
+use super::{Endpoint, Failure, HandlerResult, exec, http, http::Purpose};
+use crate::{
+    context::{Context, events},
+    pod::{attempt::HookState, spec},
+};
 
 /// Runs the `postStart` hook.
-pub async fn post_start(context: &Context, pod: &Pod, container: &Container, id: &str, address: &str) -> HookState {
-    run(context, pod, Endpoint { container, id, address }, spec::post_start(container), "PostStartHook").await
+pub async fn post_start(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    id: &str,
+    address: &str,
+) -> HookState {
+    run(
+        context,
+        pod,
+        Endpoint { container, id, address },
+        spec::post_start(container),
+        "PostStartHook",
+    )
+    .await
 }
 
 /// Runs the `preStop` hook.
-pub async fn pre_stop(context: &Context, pod: &Pod, container: &Container, id: &str, address: &str) -> HookState {
-    run(context, pod, Endpoint { container, id, address }, spec::pre_stop(container), "PreStopHook").await
+pub async fn pre_stop(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    id: &str,
+    address: &str,
+) -> HookState {
+    run(context, pod, Endpoint { container, id, address }, spec::pre_stop(container), "PreStopHook")
+        .await
 }
 
-async fn run(context: &Context, pod: &Pod, endpoint: Endpoint<'_>, handler: Option<&LifecycleHandler>, title: &str) -> HookState {
+async fn run(
+    context: &Context,
+    pod: &Pod,
+    endpoint: Endpoint<'_>,
+    handler: Option<&LifecycleHandler>,
+    title: &str,
+) -> HookState {
     let Some(handler) = handler else { return HookState::Done };
     match execute(context, endpoint, handler).await {
         Ok(_) => HookState::Done,
         Err(failure) => {
             // The output may contain secrets, so it goes only to the agent's log and not into the
             // Event, as upstream.
-            tracing::info!(container = endpoint.container.name, error = failure.text(), "{title} failed");
-            events::warning(context, pod, Some(&endpoint.container.name), &format!("Failed{title}"), format!("{title} failed"));
+            tracing::info!(
+                container = endpoint.container.name,
+                error = failure.text(),
+                "{title} failed"
+            );
+            events::warning(
+                context,
+                pod,
+                Some(&endpoint.container.name),
+                &format!("Failed{title}"),
+                format!("{title} failed"),
+            );
             HookState::Failed
         }
     }
 }
 
-async fn execute(context: &Context, endpoint: Endpoint<'_>, handler: &LifecycleHandler) -> HandlerResult {
+async fn execute(
+    context: &Context,
+    endpoint: Endpoint<'_>,
+    handler: &LifecycleHandler,
+) -> HandlerResult {
     if let Some(action) = &handler.exec {
         return exec::run(context, endpoint, action, Purpose::Lifecycle).await;
     }

@@ -7,8 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
-use hyper::header::{ACCEPT, CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT};
-use hyper::{Request, Response, body::Incoming};
+use hyper::{
+    Request, Response,
+    body::Incoming,
+    header::{ACCEPT, CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT},
+};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::HTTPGetAction;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -20,7 +23,7 @@ use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
 use super::{Endpoint, Failure, authority, port, tcp};
-use crate::limits::{PROBE_BODY_BYTES, MAX_PROBE_REDIRECTS};
+use crate::limits::{MAX_PROBE_REDIRECTS, PROBE_BODY_BYTES};
 
 /// Characters to escape in a path. `%` is excluded because the path may already be escaped.
 const PATH_ESCAPES: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
@@ -36,7 +39,11 @@ impl Purpose {
     /// Returns the `User-Agent`, such as `kube-probe/1.37`, by which applications recognize probes.
     pub fn user_agent(self) -> String {
         let version: Vec<&str> = GIT_VERSION.trim_start_matches('v').split('.').take(2).collect();
-        format!("kube-{}/{}", if self == Purpose::Probe { "probe" } else { "lifecycle" }, version.join("."))
+        format!(
+            "kube-{}/{}",
+            if self == Purpose::Probe { "probe" } else { "lifecycle" },
+            version.join(".")
+        )
     }
 }
 
@@ -58,7 +65,12 @@ struct Target {
 
 impl Target {
     fn url(&self) -> String {
-        format!("{}://{}{}", if self.tls { "https" } else { "http" }, authority(&self.host, self.port), self.path)
+        format!(
+            "{}://{}{}",
+            if self.tls { "https" } else { "http" },
+            authority(&self.host, self.port),
+            self.path
+        )
     }
 }
 
@@ -74,7 +86,11 @@ pub fn url(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<String, Fai
 fn resolve_target(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Target, Failure> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(endpoint.address);
     let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
-    let path = format!("{}{}", if path.starts_with('/') { "" } else { "/" }, utf8_percent_encode(path, PATH_ESCAPES));
+    let path = format!(
+        "{}{}",
+        if path.starts_with('/') { "" } else { "/" },
+        utf8_percent_encode(path, PATH_ESCAPES)
+    );
     let port = port(endpoint.container, &action.port)?;
     Ok(Target { tls: action.scheme.as_deref() == Some("HTTPS"), host: host.to_owned(), port, path })
 }
@@ -85,12 +101,20 @@ fn resolve_target(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Targ
 ///
 /// Fails if the action is invalid, the request fails, or there are too many redirects. An error
 /// status is not a failure.
-pub async fn get(endpoint: Endpoint<'_>, action: &HTTPGetAction, purpose: Purpose) -> Result<Reply, Failure> {
+pub async fn get(
+    endpoint: Endpoint<'_>,
+    action: &HTTPGetAction,
+    purpose: Purpose,
+) -> Result<Reply, Failure> {
     let mut target = resolve_target(endpoint, action)?;
     for _ in 0..MAX_PROBE_REDIRECTS {
         let response = request(&target, action, purpose).await?;
         let status = response.status().as_u16();
-        let next = response.status().is_redirection().then(|| redirect(&target, response.headers().get(LOCATION)?.to_str().ok()?)).flatten();
+        let next = response
+            .status()
+            .is_redirection()
+            .then(|| redirect(&target, response.headers().get(LOCATION)?.to_str().ok()?))
+            .flatten();
         match next {
             Some(next) => target = next,
             None => return Ok(Reply { status, body: read_body_prefix(response).await }),
@@ -112,25 +136,43 @@ fn redirect(from: &Target, location: &str) -> Option<Target> {
     Some(Target { tls, host: from.host.clone(), port: target.port_or_known_default()?, path })
 }
 
-async fn request(target: &Target, action: &HTTPGetAction, purpose: Purpose) -> Result<Response<Incoming>, Failure> {
+async fn request(
+    target: &Target,
+    action: &HTTPGetAction,
+    purpose: Purpose,
+) -> Result<Response<Incoming>, Failure> {
     let url = target.url();
-    let unhealthy = |error: &dyn std::fmt::Display| Failure::Unhealthy(format!("Get {url:?}: {error}"));
-    let describe = |error: hyper::Error| if error.is_incomplete_message() { unhealthy(&"EOF") } else { unhealthy(&error) };
-    let request = build_request(target, action, purpose).map_err(|error| Failure::Internal(format!("Get {url:?}: {error}")))?;
-    let stream = tcp::connect(&target.host, target.port).await.map_err(|failure| match failure {
-        Failure::Unhealthy(text) => unhealthy(&text),
-        internal => internal,
-    })?;
+    let unhealthy =
+        |error: &dyn std::fmt::Display| Failure::Unhealthy(format!("Get {url:?}: {error}"));
+    let describe = |error: hyper::Error| {
+        if error.is_incomplete_message() { unhealthy(&"EOF") } else { unhealthy(&error) }
+    };
+    let request = build_request(target, action, purpose)
+        .map_err(|error| Failure::Internal(format!("Get {url:?}: {error}")))?;
+    let stream =
+        tcp::connect(&target.host, target.port).await.map_err(|failure| match failure {
+            Failure::Unhealthy(text) => unhealthy(&text),
+            internal => internal,
+        })?;
     if !target.tls {
         return exchange(stream, request).await.map_err(describe);
     }
-    let name = ServerName::try_from(target.host.clone()).map_err(|error| Failure::Internal(error.to_string()))?;
-    let config = insecure_tls::client_config().map_err(|error| Failure::Internal(error.to_string()))?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| unhealthy(&error))?;
+    let name = ServerName::try_from(target.host.clone())
+        .map_err(|error| Failure::Internal(error.to_string()))?;
+    let config =
+        insecure_tls::client_config().map_err(|error| Failure::Internal(error.to_string()))?;
+    let stream = TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await
+        .map_err(|error| unhealthy(&error))?;
     exchange(stream, request).await.map_err(describe)
 }
 
-fn build_request(target: &Target, action: &HTTPGetAction, purpose: Purpose) -> Result<Request<Empty<Bytes>>, hyper::http::Error> {
+fn build_request(
+    target: &Target,
+    action: &HTTPGetAction,
+    purpose: Purpose,
+) -> Result<Request<Empty<Bytes>>, hyper::http::Error> {
     let mut request = Request::get(&target.path).header(CONNECTION, "close").body(Empty::new())?;
     let headers = request.headers_mut();
     headers.insert(HOST, HeaderValue::try_from(authority(&target.host, target.port))?);
@@ -138,7 +180,10 @@ fn build_request(target: &Target, action: &HTTPGetAction, purpose: Purpose) -> R
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
     let mut overridden = std::collections::HashSet::new();
     for header in action.http_headers.iter().flatten() {
-        let (name, value) = (HeaderName::try_from(header.name.as_str())?, HeaderValue::try_from(header.value.as_str())?);
+        let (name, value) = (
+            HeaderName::try_from(header.name.as_str())?,
+            HeaderValue::try_from(header.value.as_str())?,
+        );
         // The Pod's headers override the defaults and may repeat.
         if overridden.contains(&name) {
             headers.try_append(name, value)?;
@@ -157,7 +202,8 @@ async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Empty<Bytes>>,
 ) -> Result<Response<Incoming>, hyper::Error> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     // Ends with the response, or when the sender is dropped.
     tokio::spawn(connection);
     sender.send_request(request).await
@@ -169,7 +215,9 @@ async fn read_body_prefix(response: Response<Incoming>) -> String {
     let mut bytes = Vec::new();
     while bytes.len() < PROBE_BODY_BYTES {
         match body.frame().await {
-            Some(Ok(frame)) => bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data)),
+            Some(Ok(frame)) => {
+                bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data))
+            }
             _ => break,
         }
     }
@@ -198,14 +246,25 @@ mod tests {
         ];
         for (location, expected) in cases {
             let actual = redirect(&from, location);
-            assert_eq!(actual.as_ref().map(|target| (target.tls, target.port, target.path.as_str())), expected, "{location}");
+            assert_eq!(
+                actual.as_ref().map(|target| (target.tls, target.port, target.path.as_str())),
+                expected,
+                "{location}"
+            );
         }
     }
 
     #[test]
     fn pod_headers_override_defaults() {
-        let action: HTTPGetAction = serde_json::from_value(serde_json::json!({"port": 80, "httpHeaders": [
-            {"name": "Host", "value": "example.com"}, {"name": "X-A", "value": "1"}, {"name": "x-a", "value": "2"}, {"name": "User-Agent", "value": ""}]}))
+        let action: HTTPGetAction = serde_json::from_value(serde_json::json!({
+            "port": 80,
+            "httpHeaders": [
+                {"name": "Host", "value": "example.com"},
+                {"name": "X-A", "value": "1"},
+                {"name": "x-a", "value": "2"},
+                {"name": "User-Agent", "value": ""}
+            ],
+        }))
         .unwrap();
         let target = Target { tls: false, host: "::1".into(), port: 80, path: "/p".into() };
         let request = build_request(&target, &action, Purpose::Probe).unwrap();
@@ -213,6 +272,9 @@ mod tests {
         assert_eq!(request.headers().get_all("x-a").iter().count(), 2);
         assert!(!request.headers().contains_key("user-agent"));
         assert_eq!(request.headers()["accept"], "*/*");
-        assert_eq!((Purpose::Probe.user_agent().as_str(), Purpose::Lifecycle.user_agent().as_str()), ("kube-probe/1.37", "kube-lifecycle/1.37"));
+        assert_eq!(
+            (Purpose::Probe.user_agent().as_str(), Purpose::Lifecycle.user_agent().as_str()),
+            ("kube-probe/1.37", "kube-lifecycle/1.37")
+        );
     }
 }

@@ -9,8 +9,7 @@ mod http;
 pub mod prober;
 mod tcp;
 
-use k8s_openapi::api::core::v1::Container;
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use k8s_openapi::{api::core::v1::Container, apimachinery::pkg::util::intstr::IntOrString};
 
 /// The container that a probe or hook targets.
 #[derive(Debug, Clone, Copy)]
@@ -52,8 +51,12 @@ pub fn port(container: &Container, port: &IntOrString) -> Result<u16, Failure> {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
             let ports = container.ports.iter().flatten();
-            let named = ports.filter(|candidate| candidate.name.as_ref() == Some(name)).map(|candidate| candidate.container_port).next();
-            let unknown = || Failure::Internal(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
+            let named = ports
+                .filter(|candidate| candidate.name.as_ref() == Some(name))
+                .map(|candidate| candidate.container_port)
+                .next();
+            let unknown =
+                || Failure::Internal(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
             named.or_else(|| name.parse().ok()).ok_or_else(unknown)?
         }
     };
@@ -63,7 +66,11 @@ pub fn port(container: &Container, port: &IntOrString) -> Result<u16, Failure> {
 
 /// `host:port`, with brackets around an IPv6 address.
 pub fn authority(host: &str, port: u16) -> String {
-    if host.contains(':') && !host.starts_with('[') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 #[cfg(test)]
@@ -73,8 +80,10 @@ mod tests {
 
     #[test]
     fn ports_by_number_and_name() {
-        let container: Container =
-            piecework_codec::from_value(serde_json::json!({"name": "c", "ports": [{"name": "web", "containerPort": 8080}]})).unwrap();
+        let container: Container = piecework_codec::from_value(
+            serde_json::json!({"name": "c", "ports": [{"name": "web", "containerPort": 8080}]}),
+        )
+        .unwrap();
         let cases = [
             (IntOrString::Int(80), Some(80)),
             (IntOrString::String("web".into()), Some(8080)),
@@ -88,6 +97,9 @@ mod tests {
         }
         let unknown = port(&container, &IntOrString::String("nope".into())).unwrap_err();
         assert_eq!(unknown.text(), "strconv.Atoi: parsing \"nope\": invalid syntax");
-        assert_eq!((authority("::1", 80).as_str(), authority("10.0.0.1", 80).as_str()), ("[::1]:80", "10.0.0.1:80"));
+        assert_eq!(
+            (authority("::1", 80).as_str(), authority("10.0.0.1", 80).as_str()),
+            ("[::1]:80", "10.0.0.1:80")
+        );
     }
 }

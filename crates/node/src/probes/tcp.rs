@@ -5,7 +5,7 @@ use std::io;
 use piecework_runtime::bridge_netns;
 use tokio::net::TcpStream;
 
-use super::{HandlerResult, Failure, authority};
+use super::{Failure, HandlerResult, authority};
 
 /// Connects to a container.
 ///
@@ -18,7 +18,10 @@ pub async fn connect(host: &str, port: u16) -> Result<TcpStream, Failure> {
     bridge_netns::connect(&authority).await.map_err(|error| {
         let text = format!("dial tcp {authority}: {}", format_error(&error));
         // Resource exhaustion in the agent is not the container's fault.
-        let is_internal = matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS));
+        let is_internal = matches!(
+            error.raw_os_error(),
+            Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS)
+        );
         if is_internal { Failure::Internal(text) } else { Failure::Unhealthy(text) }
     })
 }
@@ -27,7 +30,10 @@ pub async fn connect(host: &str, port: u16) -> Result<TcpStream, Failure> {
 fn format_error(error: &io::Error) -> String {
     let text = error.to_string();
     match error.raw_os_error() {
-        Some(number) => format!("connect: {}", text.strip_suffix(&format!(" (os error {number})")).unwrap_or(&text).to_lowercase()),
+        Some(number) => format!(
+            "connect: {}",
+            text.strip_suffix(&format!(" (os error {number})")).unwrap_or(&text).to_lowercase()
+        ),
         None => text,
     }
 }
@@ -47,7 +53,11 @@ mod tests {
 
     #[test]
     fn errors_match_upstream() {
-        let cases = [(111, "connect: connection refused"), (113, "connect: no route to host"), (101, "connect: network is unreachable")];
+        let cases = [
+            (111, "connect: connection refused"),
+            (113, "connect: no route to host"),
+            (101, "connect: network is unreachable"),
+        ];
         for (number, expected) in cases {
             assert_eq!(format_error(&io::Error::from_raw_os_error(number)), expected);
         }

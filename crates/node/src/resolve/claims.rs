@@ -6,11 +6,13 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PodSpec, Volume};
-use piecework_api::volume_binding::{self, PROVISIONER, is_reserved_for, is_accessible_from};
+use piecework_api::volume_binding::{self, PROVISIONER, is_accessible_from, is_reserved_for};
 
-use super::projected::VolumeInputs;
-use super::volumes::{HostPathKind, Preparation, ResolvedVolume, fs_group, host_path_kind};
-use super::{ConfigError, ResolveError};
+use super::{
+    ConfigError, ResolveError,
+    projected::VolumeInputs,
+    volumes::{HostPathKind, Preparation, ResolvedVolume, fs_group, host_path_kind},
+};
 
 /// Annotation on dynamically provisioned PersistentVolumes.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -24,7 +26,12 @@ const NOT_BOUND: &str = "PVC is not bound";
 ///
 /// Fails if the claim is unbound, or is being deleted and is not protected.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Result<&str, String> {
-    let is_protected = claim.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == PROTECTION_FINALIZER);
+    let is_protected = claim
+        .metadata
+        .finalizers
+        .iter()
+        .flatten()
+        .any(|finalizer| finalizer == PROTECTION_FINALIZER);
     // A protected claim's deletion waits for this Pod to finish, so the Pod must be allowed to
     // start.
     if claim.metadata.deletion_timestamp.is_some() && !is_protected {
@@ -41,19 +48,35 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> Result<&str, String> {
 /// # Errors
 ///
 /// Fails if the volume's `claimRef` does not match.
-pub fn check_binding(claim: &PersistentVolumeClaim, volume: PersistentVolume) -> Result<PersistentVolume, String> {
-    let claim_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).unwrap_or_default();
+pub fn check_binding(
+    claim: &PersistentVolumeClaim,
+    volume: PersistentVolume,
+) -> Result<PersistentVolume, String> {
+    let claim_uid = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref())
+        .unwrap_or_default();
     if !claim_uid.is_empty() && is_reserved_for(&volume, claim) {
         return Ok(volume);
     }
-    Err(format!("found PV object {} but it is not bound to the claim", volume.metadata.name.unwrap_or_default()))
+    Err(format!(
+        "found PV object {} but it is not bound to the claim",
+        volume.metadata.name.unwrap_or_default()
+    ))
 }
 
 /// Plans a claim's volume. As upstream, `fsGroup` applies to provisioned and `local` volumes, but
 /// not to a static `hostPath`.
-pub(super) fn prepare(spec: &PodSpec, volume: &Volume, claim: &str, inputs: &VolumeInputs<'_>) -> Result<ResolvedVolume, ResolveError> {
+pub(super) fn prepare(
+    spec: &PodSpec,
+    volume: &Volume,
+    claim: &str,
+    inputs: &VolumeInputs<'_>,
+) -> Result<ResolvedVolume, ResolveError> {
     let claim_error = |reason: &str| {
-        let claim = format!("{}/{claim}", inputs.pod.metadata.namespace.as_deref().unwrap_or_default());
+        let claim =
+            format!("{}/{claim}", inputs.pod.metadata.namespace.as_deref().unwrap_or_default());
         ResolveError::Claim { volume: volume.name.clone(), claim, reason: reason.to_owned() }
     };
     let pv = match inputs.sources.volumes.get(claim) {
@@ -63,15 +86,30 @@ pub(super) fn prepare(spec: &PodSpec, volume: &Volume, claim: &str, inputs: &Vol
     };
     let name = pv.metadata.name.clone().unwrap_or_default();
     if !is_accessible_from(pv, &inputs.sources.node) {
-        return Err(ResolveError::Volume { step: "NodeAffinity check", volume: name, reason: "no matching NodeSelectorTerms".to_owned() });
+        return Err(ResolveError::Volume {
+            step: "NodeAffinity check",
+            volume: name,
+            reason: "no matching NodeSelectorTerms".to_owned(),
+        });
     }
-    let read_only = volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true));
-    let (preparation, path) = plan_directory(spec, pv, read_only).map_err(|error| ResolveError::set_up(&name, error.0))?;
+    let read_only = volume
+        .persistent_volume_claim
+        .as_ref()
+        .is_some_and(|source| source.read_only == Some(true));
+    let (preparation, path) = plan_directory(spec, pv, read_only)
+        .map_err(|error| ResolveError::set_up(&name, error.0))?;
     Ok(ResolvedVolume { name, preparation, source: path, read_only })
 }
 
-fn plan_directory(spec: &PodSpec, volume: &PersistentVolume, read_only: bool) -> Result<(Preparation, PathBuf), ConfigError> {
-    let policy = spec.security_context.as_ref().and_then(|context| context.fs_group_change_policy.as_deref());
+fn plan_directory(
+    spec: &PodSpec,
+    volume: &PersistentVolume,
+    read_only: bool,
+) -> Result<(Preparation, PathBuf), ConfigError> {
+    let policy = spec
+        .security_context
+        .as_ref()
+        .and_then(|context| context.fs_group_change_policy.as_deref());
     let shared = |path: &PathBuf, kind: HostPathKind| Preparation::Shared {
         path: path.clone(),
         kind,
@@ -82,14 +120,23 @@ fn plan_directory(spec: &PodSpec, volume: &PersistentVolume, read_only: bool) ->
     let source = volume.spec.as_ref();
     if let Some(source) = source.and_then(|source| source.host_path.as_ref()) {
         let path = PathBuf::from(&source.path);
-        let provisioner = volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
+        let provisioner =
+            volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
         let kind = match host_path_kind(source.type_.as_deref())? {
             // Older versions wrote this type for directories that already existed. Creating one
             // would present an empty directory as the claim's data.
-            HostPathKind::DirectoryOrCreate if provisioner.is_some_and(|provisioner| provisioner == PROVISIONER) => HostPathKind::Directory,
+            HostPathKind::DirectoryOrCreate
+                if provisioner.is_some_and(|provisioner| provisioner == PROVISIONER) =>
+            {
+                HostPathKind::Directory
+            }
             kind => kind,
         };
-        let preparation = if provisioner.is_some() { shared(&path, kind) } else { Preparation::HostPath { path: path.clone(), kind } };
+        let preparation = if provisioner.is_some() {
+            shared(&path, kind)
+        } else {
+            Preparation::HostPath { path: path.clone(), kind }
+        };
         return Ok((preparation, path));
     }
     if let Some(source) = source.and_then(|source| source.local.as_ref()) {
@@ -109,51 +156,99 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::resolve::downward::NodeFacts;
-    use crate::resolve::sources::Sources;
-    use crate::resolve::volumes::{VolumeDirs, Plan, SizeBudget, plan};
+    use crate::resolve::{
+        downward::NodeFacts,
+        sources::Sources,
+        volumes::{Plan, SizeBudget, VolumeDirs, plan},
+    };
 
     /// Plans the volumes of a Pod that mounts subpath `s` of claim `n/c`.
     fn plan_claim(pv: Result<Value, &str>, read_only: bool) -> Result<Plan, ResolveError> {
-        let pod: Pod = piecework_codec::from_value(json!({"metadata": {"namespace": "n"}, "spec": {
-            "containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/m", "subPath": "s"}]}],
-            "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c", "readOnly": read_only}}],
-            "securityContext": {"fsGroup": 7, "fsGroupChangePolicy": "OnRootMismatch"},
-        }}))
+        let pod: Pod = piecework_codec::from_value(json!({
+            "metadata": {"namespace": "n"},
+            "spec": {
+                "containers": [{
+                    "name": "a",
+                    "volumeMounts": [{"name": "v", "mountPath": "/m", "subPath": "s"}],
+                }],
+                "volumes": [{
+                    "name": "v",
+                    "persistentVolumeClaim": {"claimName": "c", "readOnly": read_only},
+                }],
+                "securityContext": {"fsGroup": 7, "fsGroupChangePolicy": "OnRootMismatch"},
+            },
+        }))
         .unwrap();
-        let pv = pv.map(|volume| piecework_codec::from_value(volume).unwrap()).map_err(str::to_owned);
-        let node = piecework_codec::from_value(json!({"metadata": {"name": "one", "labels": {"disk": "one"}}})).unwrap();
-        let sources = Sources { volumes: [("c".to_owned(), pv)].into(), node, ..Sources::default() };
-        let inputs = VolumeInputs { pod: &pod, facts: &NodeFacts::default(), sources: &sources, budget: SizeBudget::default() };
-        let dirs = VolumeDirs { volumes: "/vol".into(), files: "/files".into(), written: Default::default() };
+        let pv =
+            pv.map(|volume| piecework_codec::from_value(volume).unwrap()).map_err(str::to_owned);
+        let node = piecework_codec::from_value(
+            json!({"metadata": {"name": "one", "labels": {"disk": "one"}}}),
+        )
+        .unwrap();
+        let sources =
+            Sources { volumes: [("c".to_owned(), pv)].into(), node, ..Sources::default() };
+        let inputs = VolumeInputs {
+            pod: &pod,
+            facts: &NodeFacts::default(),
+            sources: &sources,
+            budget: SizeBudget::default(),
+        };
+        let dirs = VolumeDirs {
+            volumes: "/vol".into(),
+            files: "/files".into(),
+            written: Default::default(),
+        };
         let spec = pod.spec.as_ref().unwrap();
         plan(spec, &spec.containers[0], &inputs, &dirs, &BTreeMap::new())
     }
 
     #[test]
     fn resolves_volume_sources() {
-        let shared = |kind| Preparation::Shared { path: "/p".into(), kind, group: Some(7), on_mismatch: true };
+        let shared = |kind| Preparation::Shared {
+            path: "/p".into(),
+            kind,
+            group: Some(7),
+            on_mismatch: true,
+        };
         let untouched = |preparation: Preparation| match preparation {
-            Preparation::Shared { path, kind, on_mismatch, .. } => Preparation::Shared { path, kind, group: None, on_mismatch },
+            Preparation::Shared { path, kind, on_mismatch, .. } => {
+                Preparation::Shared { path, kind, group: None, on_mismatch }
+            }
             other => other,
         };
         let provisioned = json!({PROVISIONED_BY: PROVISIONER});
         let externally_provisioned = json!({PROVISIONED_BY: "example.com/directories"});
         let or_create = json!({"hostPath": {"path": "/p", "type": "DirectoryOrCreate"}});
         let cases = [
-            (json!({"hostPath": {"path": "/p"}}), json!({}), Preparation::HostPath { path: "/p".into(), kind: HostPathKind::Unchecked }),
-            (json!({"hostPath": {"path": "/p", "type": "Directory"}}), provisioned.clone(), shared(HostPathKind::Directory)),
+            (
+                json!({"hostPath": {"path": "/p"}}),
+                json!({}),
+                Preparation::HostPath { path: "/p".into(), kind: HostPathKind::Unchecked },
+            ),
+            (
+                json!({"hostPath": {"path": "/p", "type": "Directory"}}),
+                provisioned.clone(),
+                shared(HostPathKind::Directory),
+            ),
             (or_create.clone(), provisioned, shared(HostPathKind::Directory)),
             (or_create, externally_provisioned, shared(HostPathKind::DirectoryOrCreate)),
             (json!({"local": {"path": "/p"}}), json!({}), shared(HostPathKind::Local)),
         ];
         for (spec, annotations, expected) in cases {
             for read_only in [false, true] {
-                let pv = json!({"metadata": {"name": "pv", "annotations": annotations}, "spec": spec});
+                let pv =
+                    json!({"metadata": {"name": "pv", "annotations": annotations}, "spec": spec});
                 let plan = plan_claim(Ok(pv), read_only).unwrap();
-                let expected = if read_only { untouched(expected.clone()) } else { expected.clone() };
+                let expected =
+                    if read_only { untouched(expected.clone()) } else { expected.clone() };
                 assert_eq!(plan.preparations, [("pv".to_owned(), expected)], "{spec}");
-                let mount = Mount { source: "/p".into(), sub_path: Some("s".into()), target: "/m".into(), read_only, ..Mount::default() };
+                let mount = Mount {
+                    source: "/p".into(),
+                    sub_path: Some("s".into()),
+                    target: "/m".into(),
+                    read_only,
+                    ..Mount::default()
+                };
                 assert_eq!(plan.mounts, [mount]);
             }
         }
@@ -162,18 +257,35 @@ mod tests {
     #[test]
     fn reports_unusable_volumes() {
         let on = |disk: &str| {
-            let terms = json!([{"matchExpressions": [{"key": "disk", "operator": "In", "values": [disk]}]}]);
-            json!({"metadata": {"name": "pv"}, "spec": {"local": {"path": "/p"}, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}})
+            let terms = json!([{
+                "matchExpressions": [{"key": "disk", "operator": "In", "values": [disk]}],
+            }]);
+            json!({
+                "metadata": {"name": "pv"},
+                "spec": {
+                    "local": {"path": "/p"},
+                    "nodeAffinity": {"required": {"nodeSelectorTerms": terms}},
+                },
+            })
         };
         assert!(plan_claim(Ok(on("one")), false).is_ok());
-        let nfs = json!({"metadata": {"name": "pv"}, "spec": {"nfs": {"server": "s", "path": "/"}}});
+        let nfs =
+            json!({"metadata": {"name": "pv"}, "spec": {"nfs": {"server": "s", "path": "/"}}});
         let cases = [
-            (Ok(on("two")), "MountVolume.NodeAffinity check failed for volume \"pv\" : no matching NodeSelectorTerms"),
-            (Ok(nfs), "MountVolume.SetUp failed for volume \"pv\" : it is neither a hostPath nor a local volume"),
+            (
+                Ok(on("two")),
+                "MountVolume.NodeAffinity check failed for volume \"pv\" : no matching \
+                 NodeSelectorTerms",
+            ),
+            (
+                Ok(nfs),
+                "MountVolume.SetUp failed for volume \"pv\" : it is neither a hostPath nor a \
+                 local volume",
+            ),
             (
                 Err(NOT_BOUND),
-                "Unable to attach or mount volumes: unmounted volumes=[v], unattached volumes=[], failed to process volumes=[v]: \
-                 error processing PVC n/c: PVC is not bound",
+                "Unable to attach or mount volumes: unmounted volumes=[v], unattached volumes=[], \
+                 failed to process volumes=[v]: error processing PVC n/c: PVC is not bound",
             ),
         ];
         for (pv, expected) in cases {
@@ -184,7 +296,12 @@ mod tests {
     #[test]
     fn claim_and_volume_are_bound_to_each_other() {
         let reference = |uid: &str| json!({"namespace": "n", "name": "c", "uid": uid});
-        let deleted = |finalizers: Value| json!({"deletionTimestamp": "2024-01-01T00:00:00Z", "finalizers": finalizers});
+        let deleted = |finalizers: Value| {
+            json!({
+                "deletionTimestamp": "2024-01-01T00:00:00Z",
+                "finalizers": finalizers,
+            })
+        };
         let foreign = "found PV object pv but it is not bound to the claim";
         // (extra claim metadata, claim phase, the volume's claimRef, expected error)
         let cases = [
@@ -194,17 +311,29 @@ mod tests {
             (json!({}), "Bound", Value::Null, Some(foreign)),
             (json!({}), "Bound", reference(""), Some(foreign)),
             (json!({}), "Bound", reference("2"), Some(foreign)),
-            (json!({}), "Bound", json!({"namespace": "other", "name": "c", "uid": "1"}), Some(foreign)),
+            (
+                json!({}),
+                "Bound",
+                json!({"namespace": "other", "name": "c", "uid": "1"}),
+                Some(foreign),
+            ),
             (deleted(json!([PROTECTION_FINALIZER])), "Bound", reference("1"), None),
             (deleted(json!(["other"])), "Bound", reference("1"), Some("PVC is being deleted")),
         ];
         for (metadata, phase, reference, expected) in cases {
-            let mut claim = json!({"metadata": metadata, "spec": {"volumeName": "pv"}, "status": {"phase": phase}});
+            let mut claim = json!({
+                "metadata": metadata,
+                "spec": {"volumeName": "pv"},
+                "status": {"phase": phase},
+            });
             for (field, value) in [("namespace", "n"), ("name", "c"), ("uid", "1")] {
                 claim["metadata"][field] = json!(value);
             }
             let claim: PersistentVolumeClaim = piecework_codec::from_value(claim).unwrap();
-            let volume = piecework_codec::from_value(json!({"metadata": {"name": "pv"}, "spec": {"claimRef": reference}})).unwrap();
+            let volume = piecework_codec::from_value(
+                json!({"metadata": {"name": "pv"}, "spec": {"claimRef": reference}}),
+            )
+            .unwrap();
             let result = volume_name(&claim).and_then(|name| {
                 assert_eq!(name, "pv");
                 check_binding(&claim, volume)

@@ -1,21 +1,27 @@
 //! Builds the runtime's `ContainerSpec` and the volume plan for one container attempt.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_api::pod::APP_ARMOR_ANNOTATION_PREFIX;
 use piecework_images::Image;
 use piecework_runtime::{ContainerSpec, Mount, Seccomp, Security};
 
-use super::downward::NodeFacts;
-use super::projected::VolumeInputs;
-use super::sources::Sources;
-use super::volumes::{self, Plan};
-use super::{ConfigError, ResolveError, environment, mount_options, process};
-use crate::network::service_links::Link;
-use crate::pod::resources;
-use crate::pod::spec::display_name;
+use super::{
+    ConfigError, ResolveError,
+    downward::NodeFacts,
+    environment, mount_options, process,
+    projected::VolumeInputs,
+    sources::Sources,
+    volumes::{self, Plan},
+};
+use crate::{
+    network::service_links::Link,
+    pod::{resources, spec::display_name},
+};
 
 /// Default `terminationMessagePath`.
 const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
@@ -51,9 +57,22 @@ pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Pl
     let spec = inputs.pod.spec.as_ref().ok_or_else(|| ConfigError("the Pod has no spec".into()))?;
     let uid = inputs.pod.metadata.uid.clone().unwrap_or_default();
     let config = &inputs.image.config;
-    let env = environment::environment(inputs.pod, inputs.container, &config.env, inputs.sources, inputs.facts, inputs.links)?;
-    let volume_inputs = VolumeInputs { pod: inputs.pod, facts: inputs.facts, sources: inputs.sources, budget: volumes::SizeBudget::default() };
-    let volumes = volumes::plan(spec, inputs.container, &volume_inputs, &inputs.volumes, &env.expandable)?;
+    let env = environment::environment(
+        inputs.pod,
+        inputs.container,
+        &config.env,
+        inputs.sources,
+        inputs.facts,
+        inputs.links,
+    )?;
+    let volume_inputs = VolumeInputs {
+        pod: inputs.pod,
+        facts: inputs.facts,
+        sources: inputs.sources,
+        budget: volumes::SizeBudget::default(),
+    };
+    let volumes =
+        volumes::plan(spec, inputs.container, &volume_inputs, &inputs.volumes, &env.expandable)?;
     let mut mounts = volumes.mounts.clone();
     mount_options::apply(&mut mounts, spec, inputs.container)?;
     let runtime_spec = ContainerSpec {
@@ -70,14 +89,19 @@ pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Pl
         user: process::user(&display_name(inputs.pod), spec, inputs.container, config)?,
         supplemental_groups: process::supplemental_groups(spec),
         mounts,
-        resources: resources::container_resources(spec, inputs.container, inputs.facts.memory_bytes),
+        resources: resources::container_resources(
+            spec,
+            inputs.container,
+            inputs.facts.memory_bytes,
+        ),
         security: security(inputs),
         stdin: inputs.container.stdin == Some(true),
         stdin_once: inputs.container.stdin_once == Some(true),
         tty: inputs.container.tty == Some(true),
         log_path: inputs.log_path.clone(),
         termination_message_path: Some(
-            inputs.container
+            inputs
+                .container
                 .termination_message_path
                 .as_deref()
                 .filter(|path| !path.is_empty())
@@ -85,7 +109,11 @@ pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Pl
         ),
         rlimits: Vec::new(),
         image_volumes: image_volumes(&config.volumes, &volumes.mounts),
-        always_report_start: inputs.container.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.post_start.is_some()),
+        always_report_start: inputs
+            .container
+            .lifecycle
+            .as_ref()
+            .is_some_and(|lifecycle| lifecycle.post_start.is_some()),
         target_container: None,
     };
     Ok((runtime_spec, volumes))
@@ -94,51 +122,84 @@ pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Pl
 /// Returns the image's volumes, excluding paths that the Pod mounts (possibly as files). As in
 /// containerd, relative paths start at the root.
 fn image_volumes(declared: &[String], mounts: &[Mount]) -> Vec<String> {
-    let mounted: BTreeSet<&Path> = mounts.iter().map(|mount| Path::new(&mount.target)).chain([Path::new("/")]).collect();
-    declared.iter().map(|path| volumes::absolute(path)).filter(|path| !mounted.contains(Path::new(path))).collect()
+    let mounted: BTreeSet<&Path> =
+        mounts.iter().map(|mount| Path::new(&mount.target)).chain([Path::new("/")]).collect();
+    declared
+        .iter()
+        .map(|path| volumes::absolute(path))
+        .filter(|path| !mounted.contains(Path::new(path)))
+        .collect()
 }
 
 /// Returns the normalized image reference, as container runtimes report it.
 fn image_name(container: &Container, image: &Image) -> String {
     let requested = container.image.clone().unwrap_or_default();
-    let tail =
-        if requested.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) { requested.clone() } else { format!("{requested}:latest") };
-    image.references.iter().find(|reference| **reference == tail || reference.ends_with(&format!("/{tail}"))).cloned().unwrap_or(requested)
+    let tail = if requested.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) {
+        requested.clone()
+    } else {
+        format!("{requested}:latest")
+    };
+    image
+        .references
+        .iter()
+        .find(|reference| **reference == tail || reference.ends_with(&format!("/{tail}")))
+        .cloned()
+        .unwrap_or(requested)
 }
 
 fn security(inputs: &ContainerInputs<'_>) -> Security {
     let context = inputs.container.security_context.as_ref();
     let capabilities = context.and_then(|context| context.capabilities.as_ref());
     let pod_context = inputs.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let profile = context.and_then(|context| context.seccomp_profile.as_ref()).or_else(|| pod_context?.seccomp_profile.as_ref());
+    let profile = context
+        .and_then(|context| context.seccomp_profile.as_ref())
+        .or_else(|| pod_context?.seccomp_profile.as_ref());
     Security {
         read_only_root: context.and_then(|context| context.read_only_root_filesystem) == Some(true),
         add_capabilities: capabilities.and_then(|list| list.add.clone()).unwrap_or_default(),
         drop_capabilities: capabilities.and_then(|list| list.drop.clone()).unwrap_or_default(),
         privileged: context.and_then(|context| context.privileged) == Some(true),
         // As the kubelet has it: only an explicit false sets no_new_privs.
-        allow_privilege_escalation: context.and_then(|context| context.allow_privilege_escalation) != Some(false),
-        unmasked_proc: context.and_then(|context| context.proc_mount.as_deref()) == Some("Unmasked"),
-        seccomp: match profile.map(|profile| (profile.type_.as_str(), profile.localhost_profile.as_deref())) {
+        allow_privilege_escalation: context.and_then(|context| context.allow_privilege_escalation)
+            != Some(false),
+        unmasked_proc: context.and_then(|context| context.proc_mount.as_deref())
+            == Some("Unmasked"),
+        seccomp: match profile
+            .map(|profile| (profile.type_.as_str(), profile.localhost_profile.as_deref()))
+        {
             Some(("Unconfined", _)) => Seccomp::Unconfined,
-            Some(("Localhost", Some(name))) => Seccomp::Localhost(inputs.seccomp_profiles.join(name)),
+            Some(("Localhost", Some(name))) => {
+                Seccomp::Localhost(inputs.seccomp_profiles.join(name))
+            }
             _ => Seccomp::RuntimeDefault,
         },
         without_app_armor: disables_app_armor(inputs.pod, inputs.container),
-        strict_groups: pod_context.and_then(|pod_context| pod_context.supplemental_groups_policy.as_deref()) == Some("Strict"),
+        strict_groups: pod_context
+            .and_then(|pod_context| pod_context.supplemental_groups_policy.as_deref())
+            == Some("Strict"),
     }
 }
 
-/// As on a kubelet, the container's field overrides its annotation, which overrides the Pod's field.
+/// As on a kubelet, the container's field overrides its annotation, which overrides the Pod's
+/// field.
 fn disables_app_armor(pod: &Pod, container: &Container) -> bool {
-    if let Some(profile) = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref()) {
+    if let Some(profile) =
+        container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref())
+    {
         return profile.type_ == "Unconfined";
     }
-    let annotation = pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name)));
+    let annotation = pod
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name)));
     if let Some(profile) = annotation.filter(|profile| !profile.is_empty()) {
         return profile == "unconfined";
     }
-    let profile = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
+    let profile = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
     profile.is_some_and(|profile| profile.type_ == "Unconfined")
 }
 
@@ -151,7 +212,11 @@ mod tests {
 
     #[test]
     fn the_most_specific_app_armor_setting_applies() {
-        let context = |profile: Option<&str>| json!({"appArmorProfile": profile.map(|profile| json!({"type": profile}))});
+        let context = |profile: Option<&str>| {
+            json!({
+                "appArmorProfile": profile.map(|profile| json!({"type": profile})),
+            })
+        };
         for (container_profile, annotation, pod_profile, disabled) in [
             (Some("RuntimeDefault"), "unconfined", None, false),
             (None, "runtime/default", Some("Unconfined"), false),
@@ -160,11 +225,20 @@ mod tests {
             (None, "", None, false),
         ] {
             let pod = json!({
-                "metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": annotation}},
-                "spec": {"securityContext": context(pod_profile), "containers": [{"name": "c", "securityContext": context(container_profile)}]},
+                "metadata": {
+                    "annotations": {"container.apparmor.security.beta.kubernetes.io/c": annotation},
+                },
+                "spec": {
+                    "securityContext": context(pod_profile),
+                    "containers": [{"name": "c", "securityContext": context(container_profile)}],
+                },
             });
             let pod: Pod = piecework_codec::from_value(pod).unwrap();
-            assert_eq!(disables_app_armor(&pod, &pod.spec.as_ref().unwrap().containers[0]), disabled, "{pod:?}");
+            assert_eq!(
+                disables_app_armor(&pod, &pod.spec.as_ref().unwrap().containers[0]),
+                disabled,
+                "{pod:?}"
+            );
         }
     }
 }

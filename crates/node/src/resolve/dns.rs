@@ -9,7 +9,8 @@ use crate::network::ClusterDns;
 const MAX_NAMESERVERS: usize = 3;
 const MAX_SEARCH_DOMAINS: usize = 32;
 const MAX_SEARCH_BYTES: usize = 2048;
-/// Names with fewer dots are tried with the search domains first, so that `service.namespace.svc` is found.
+/// Names with fewer dots are tried with the search domains first, so that `service.namespace.svc`
+/// is found.
 const CLUSTER_NDOTS: &str = "ndots:5";
 /// The kernel's maximum hostname length.
 const MAX_HOSTNAME_BYTES: usize = 64;
@@ -27,7 +28,9 @@ pub fn needs_host(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
 
 /// Returns `true` for a `hostNetwork` Pod that uses the cluster's DNS server.
 pub fn uses_cluster_dns_from_host(pod: &Pod) -> bool {
-    pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true) && policy(spec) == "ClusterFirst")
+    pod.spec
+        .as_ref()
+        .is_some_and(|spec| spec.host_network == Some(true) && policy(spec) == "ClusterFirst")
 }
 
 fn policy(spec: &PodSpec) -> &str {
@@ -49,9 +52,14 @@ pub fn resolv_conf(pod: &Pod, cluster: Option<&ClusterDns>, host: &str) -> Optio
         ("ClusterFirst", Some(cluster)) => {
             let domain = &cluster.domain;
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
+            let mut searches =
+                vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
             searches.extend(ResolvConf::parse(host).searches);
-            ResolvConf { servers: vec![cluster.server.to_string()], searches, options: vec![CLUSTER_NDOTS.into()] }
+            ResolvConf {
+                servers: vec![cluster.server.to_string()],
+                searches,
+                options: vec![CLUSTER_NDOTS.into()],
+            }
         }
         _ if config.is_none() => return None,
         _ => ResolvConf::parse(host),
@@ -75,7 +83,9 @@ impl ResolvConf {
             match words.next() {
                 Some("nameserver") => file.servers.extend(words.next().map(str::to_owned)),
                 // The last such line wins.
-                Some("search" | "domain") => file.searches = words.filter_map(search_domain).collect(),
+                Some("search" | "domain") => {
+                    file.searches = words.filter_map(search_domain).collect()
+                }
                 Some("options") => file.options.extend(words.map(str::to_owned)),
                 _ => {}
             }
@@ -92,10 +102,14 @@ impl ResolvConf {
         for option in config.options.iter().flatten().rev() {
             let name = option.name.as_deref().unwrap_or_default();
             if named.insert(name) {
-                overrides.push(non_empty(&option.value).map_or(name.to_owned(), |value| format!("{name}:{value}")));
+                overrides.push(
+                    non_empty(&option.value)
+                        .map_or(name.to_owned(), |value| format!("{name}:{value}")),
+                );
             }
         }
-        self.options.retain(|existing| !named.contains(existing.split(':').next().unwrap_or_default()));
+        self.options
+            .retain(|existing| !named.contains(existing.split(':').next().unwrap_or_default()));
         self.options.extend(overrides.into_iter().rev());
     }
 
@@ -106,7 +120,8 @@ impl ResolvConf {
         }
         self.servers.truncate(MAX_NAMESERVERS);
         self.searches.truncate(MAX_SEARCH_DOMAINS);
-        while self.searches.iter().map(|domain| domain.len() + 1).sum::<usize>() > MAX_SEARCH_BYTES {
+        while self.searches.iter().map(|domain| domain.len() + 1).sum::<usize>() > MAX_SEARCH_BYTES
+        {
             self.searches.pop();
         }
         let mut text = String::new();
@@ -152,14 +167,17 @@ pub fn pod_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<PodNames, St
     }
     let hostname = truncate_hostname(non_empty(&spec.hostname).unwrap_or(name));
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let domain =
-        non_empty(&spec.subdomain).filter(|_| spec.host_network != Some(true)).map(|subdomain| format!("{subdomain}.{namespace}.svc.{domain}"));
+    let domain = non_empty(&spec.subdomain)
+        .filter(|_| spec.host_network != Some(true))
+        .map(|subdomain| format!("{subdomain}.{namespace}.svc.{domain}"));
     match domain {
         Some(domain) if spec.set_hostname_as_fqdn == Some(true) => {
             let full = format!("{hostname}.{domain}");
             if full.len() > MAX_HOSTNAME_BYTES {
                 return Err(format!(
-                    "failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too long ({MAX_HOSTNAME_BYTES} characters is the max, {} characters requested)",
+                    "failed to construct FQDN from pod hostname and cluster domain, FQDN {full} \
+                     is too long ({MAX_HOSTNAME_BYTES} characters is the max, {} characters \
+                     requested)",
                     full.len()
                 ));
             }
@@ -175,7 +193,11 @@ fn non_empty(text: &Option<String>) -> Option<&str> {
 
 /// Truncates a Pod name to a valid hostname.
 fn truncate_hostname(name: &str) -> String {
-    let truncated = name.char_indices().take_while(|(offset, c)| offset + c.len_utf8() <= MAX_LABEL_BYTES).map(|(_, c)| c).collect::<String>();
+    let truncated = name
+        .char_indices()
+        .take_while(|(offset, c)| offset + c.len_utf8() <= MAX_LABEL_BYTES)
+        .map(|(_, c)| c)
+        .collect::<String>();
     truncated.trim_end_matches(['-', '.']).to_owned()
 }
 
@@ -185,7 +207,9 @@ pub fn host_aliases(spec: &PodSpec) -> Vec<String> {
     if aliases.is_empty() {
         return Vec::new();
     }
-    let lines = aliases.iter().map(|alias| format!("{}\t{}", alias.ip, alias.hostnames.as_deref().unwrap_or_default().join("\t")));
+    let lines = aliases.iter().map(|alias| {
+        format!("{}\t{}", alias.ip, alias.hostnames.as_deref().unwrap_or_default().join("\t"))
+    });
     [String::new(), "# Entries added by HostAliases.".to_owned()].into_iter().chain(lines).collect()
 }
 
@@ -199,15 +223,25 @@ mod tests {
     const HOST: &str = "nameserver 192.0.2.1\nsearch corp.example\noptions timeout:3\n";
 
     fn pod(spec: Value) -> Pod {
-        piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": spec})).unwrap()
+        piecework_codec::from_value(
+            json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": spec}),
+        )
+        .unwrap()
     }
 
     #[test]
     fn applies_dns_policies() {
-        let cluster = ClusterDns { domain: "cluster.local".into(), server: std::net::Ipv4Addr::new(10, 4, 0, 1) };
-        let first = "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\nnameserver 10.4.0.1\noptions ndots:5\n";
-        let config = json!({"nameservers": ["192.0.2.9", "192.0.2.1"], "searches": ["a.example", "corp.example"],
-            "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]});
+        let cluster = ClusterDns {
+            domain: "cluster.local".into(),
+            server: std::net::Ipv4Addr::new(10, 4, 0, 1),
+        };
+        let first = "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\n\
+             nameserver 10.4.0.1\noptions ndots:5\n";
+        let config = json!({
+            "nameservers": ["192.0.2.9", "192.0.2.1"],
+            "searches": ["a.example", "corp.example"],
+            "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}],
+        });
         let rows = [
             (json!({}), Some(first)),
             (json!({"dnsPolicy": "ClusterFirst"}), Some(first)),
@@ -216,17 +250,29 @@ mod tests {
             (json!({"dnsPolicy": "Default"}), None),
             (
                 json!({"dnsPolicy": "Default", "dnsConfig": config}),
-                Some("search corp.example a.example\nnameserver 192.0.2.1\nnameserver 192.0.2.9\noptions timeout:3 ndots:2 edns0\n"),
+                Some(
+                    "search corp.example a.example\nnameserver 192.0.2.1\nnameserver 192.0.2.9\n\
+                     options timeout:3 ndots:2 edns0\n",
+                ),
             ),
             (
                 json!({"dnsPolicy": "None", "dnsConfig": config}),
-                Some("search a.example corp.example\nnameserver 192.0.2.9\nnameserver 192.0.2.1\noptions ndots:2 edns0\n"),
+                Some(
+                    "search a.example corp.example\nnameserver 192.0.2.9\nnameserver 192.0.2.1\n\
+                     options ndots:2 edns0\n",
+                ),
             ),
             (
-                json!({"dnsConfig": {"options": [{"name": "ndots", "value": "1"}], "nameservers": ["192.0.2.1", "192.0.2.2", "192.0.2.3"]}}),
+                json!({
+                    "dnsConfig": {
+                        "options": [{"name": "ndots", "value": "1"}],
+                        "nameservers": ["192.0.2.1", "192.0.2.2", "192.0.2.3"],
+                    },
+                }),
                 Some(
-                    "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\nnameserver 10.4.0.1\nnameserver 192.0.2.1\n\
-                     nameserver 192.0.2.2\noptions ndots:1\n",
+                    "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\n\
+                     nameserver 10.4.0.1\nnameserver 192.0.2.1\nnameserver 192.0.2.2\n\
+                     options ndots:1\n",
                 ),
             ),
         ];
@@ -235,15 +281,29 @@ mod tests {
             assert_eq!(resolv_conf(&pod, Some(&cluster), HOST).as_deref(), expected, "{spec}");
             for cluster in [Some(&cluster), None] {
                 let matters = resolv_conf(&pod, cluster, HOST) != resolv_conf(&pod, cluster, "");
-                assert_eq!(needs_host(pod.spec.as_ref().unwrap(), cluster), matters, "{spec} {cluster:?}");
+                assert_eq!(
+                    needs_host(pod.spec.as_ref().unwrap(), cluster),
+                    matters,
+                    "{spec} {cluster:?}"
+                );
             }
         }
-        assert_eq!(resolv_conf(&pod(json!({})), None, HOST), None, "without cluster DNS, the host's resolvers are used");
+        assert_eq!(
+            resolv_conf(&pod(json!({})), None, HOST),
+            None,
+            "without cluster DNS, the host's resolvers are used"
+        );
         // systemd-resolved's output on a host without domains, and a duplicated domain.
         let own = "search ns.svc.cluster.local svc.cluster.local cluster.local";
-        for (host, more) in [("search .\n", ""), ("search corp.example. . corp.example\n", " corp.example")] {
+        for (host, more) in
+            [("search .\n", ""), ("search corp.example. . corp.example\n", " corp.example")]
+        {
             let expected = format!("{own}{more}\nnameserver 10.4.0.1\noptions ndots:5\n");
-            assert_eq!(resolv_conf(&pod(json!({})), Some(&cluster), host), Some(expected), "{host}");
+            assert_eq!(
+                resolv_conf(&pod(json!({})), Some(&cluster), host),
+                Some(expected),
+                "{host}"
+            );
         }
     }
 
@@ -254,24 +314,43 @@ mod tests {
             (json!({}), Ok(("p", None))),
             (json!({"hostname": "web"}), Ok(("web", None))),
             (json!({"hostname": ""}), Ok(("p", None))),
-            (json!({"hostname": "web", "subdomain": "ring"}), Ok(("web", Some("ring.ns.svc.cluster.local")))),
+            (
+                json!({"hostname": "web", "subdomain": "ring"}),
+                Ok(("web", Some("ring.ns.svc.cluster.local"))),
+            ),
             (json!({"subdomain": "ring"}), Ok(("p", Some("ring.ns.svc.cluster.local")))),
             (
                 json!({"subdomain": "ring", "setHostnameAsFQDN": true}),
                 Ok(("p.ring.ns.svc.cluster.local", Some("ring.ns.svc.cluster.local"))),
             ),
             (json!({"setHostnameAsFQDN": true}), Ok(("p", None))),
-            (json!({"hostname": "w".repeat(50), "subdomain": "ring", "setHostnameAsFQDN": true}), Err("too long")),
-            (json!({"hostname": "web", "hostnameOverride": "db.example.com"}), Ok(("db.example.com", None))),
+            (
+                json!({"hostname": "w".repeat(50), "subdomain": "ring", "setHostnameAsFQDN": true}),
+                Err("too long"),
+            ),
+            (
+                json!({"hostname": "web", "hostnameOverride": "db.example.com"}),
+                Ok(("db.example.com", None)),
+            ),
             (json!({"hostname": long}), Ok((&long[..63], None))),
-            (json!({"hostname": format!("{}-.{}", "a".repeat(61), "b".repeat(9))}), Ok((&long[..61], None))),
+            (
+                json!({"hostname": format!("{}-.{}", "a".repeat(61), "b".repeat(9))}),
+                Ok((&long[..61], None)),
+            ),
         ];
         for (spec, expected) in rows {
             let pod = pod(spec.clone());
             let own = pod_names(&pod, pod.spec.as_ref().unwrap(), "cluster.local");
             match expected {
                 Ok((hostname, domain)) => {
-                    assert_eq!(own, Ok(PodNames { hostname: hostname.into(), domain: domain.map(str::to_owned) }), "{spec}");
+                    assert_eq!(
+                        own,
+                        Ok(PodNames {
+                            hostname: hostname.into(),
+                            domain: domain.map(str::to_owned)
+                        }),
+                        "{spec}"
+                    );
                 }
                 Err(part) => assert!(own.unwrap_err().contains(part), "{spec}"),
             }
@@ -280,9 +359,14 @@ mod tests {
 
     #[test]
     fn renders_host_aliases() {
-        let spec = json!({"hostAliases": [{"ip": "192.0.2.7", "hostnames": ["foo", "bar"]}, {"ip": "192.0.2.8"}]});
+        let spec = json!({
+            "hostAliases": [{"ip": "192.0.2.7", "hostnames": ["foo", "bar"]}, {"ip": "192.0.2.8"}],
+        });
         let lines = host_aliases(pod(spec).spec.as_ref().unwrap());
-        assert_eq!(lines, ["", "# Entries added by HostAliases.", "192.0.2.7\tfoo\tbar", "192.0.2.8\t"]);
+        assert_eq!(
+            lines,
+            ["", "# Entries added by HostAliases.", "192.0.2.7\tfoo\tbar", "192.0.2.8\t"]
+        );
         assert_eq!(host_aliases(&PodSpec::default()), Vec::<String>::new());
     }
 }

@@ -6,8 +6,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use piecework_api::quantity::Quantity;
 
 use super::ConfigError;
-use crate::pod::resources;
-use crate::pod::spec::find_container;
+use crate::pod::{resources, spec::find_container};
 
 /// Downward API values that come from the node instead of the Pod object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,12 +60,21 @@ fn subscript<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
 /// # Errors
 ///
 /// Fails if the container or resource is unknown.
-pub fn resource(pod: &Pod, current: &Container, facts: &NodeFacts, selector: &ResourceFieldSelector) -> Result<String, ConfigError> {
+pub fn resource(
+    pod: &Pod,
+    current: &Container,
+    facts: &NodeFacts,
+    selector: &ResourceFieldSelector,
+) -> Result<String, ConfigError> {
     let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
-        Some(name) => find_container(pod, name).ok_or_else(|| ConfigError(format!("resourceFieldRef: container {name:?} not found")))?,
+        Some(name) => find_container(pod, name).ok_or_else(|| {
+            ConfigError(format!("resourceFieldRef: container {name:?} not found"))
+        })?,
         None => current,
     };
-    let unknown = || ConfigError(format!("resourceFieldRef.resource {:?} is not supported", selector.resource));
+    let unknown = || {
+        ConfigError(format!("resourceFieldRef.resource {:?} is not supported", selector.resource))
+    };
     let (list, name) = selector.resource.split_once('.').ok_or_else(unknown)?;
     let capacity = match name {
         "cpu" => Quantity::from_milli(facts.cpu_millis),
@@ -78,13 +86,23 @@ pub fn resource(pod: &Pod, current: &Container, facts: &NodeFacts, selector: &Re
     let declared = container.resources.as_ref();
     let limits = declared.and_then(|resources| resources.limits.as_ref());
     let amount = match list {
-        "limits" => pod.spec.as_ref().and_then(|spec| resources::effective_limit(spec, container, name)).unwrap_or(capacity),
-        "requests" => resources::amount(declared.and_then(|resources| resources.requests.as_ref()), name)
-            .or_else(|| resources::amount(limits, name))
-            .unwrap_or_else(|| Quantity::from_value(0)),
+        "limits" => pod
+            .spec
+            .as_ref()
+            .and_then(|spec| resources::effective_limit(spec, container, name))
+            .unwrap_or(capacity),
+        "requests" => {
+            resources::amount(declared.and_then(|resources| resources.requests.as_ref()), name)
+                .or_else(|| resources::amount(limits, name))
+                .unwrap_or_else(|| Quantity::from_value(0))
+        }
         _ => return Err(unknown()),
     };
-    let divisor = selector.divisor.as_ref().and_then(|divisor| Quantity::parse(&divisor.0).ok()).map_or(0, |divisor| divisor.nano);
+    let divisor = selector
+        .divisor
+        .as_ref()
+        .and_then(|divisor| Quantity::parse(&divisor.0).ok())
+        .map_or(0, |divisor| divisor.nano);
     let divisor = if divisor > 0 { divisor } else { Quantity::from_value(1).nano };
     // Rounded up: half a CPU with divisor 1 reads as 1.
     Ok(((amount.nano + divisor - 1) / divisor).to_string())

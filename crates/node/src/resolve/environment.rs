@@ -5,12 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, FileKeySelector, Pod};
 
-use super::ConfigError;
-use super::downward::{self, NodeFacts};
-use super::expand::expand;
-use super::sources::{FileKey, Sources};
-use crate::limits::MAX_ARGUMENTS_BYTES;
-use crate::network::service_links::{self, Link};
+use super::{
+    ConfigError,
+    downward::{self, NodeFacts},
+    expand::expand,
+    sources::{FileKey, Sources},
+};
+use crate::{
+    limits::MAX_ARGUMENTS_BYTES,
+    network::service_links::{self, Link},
+};
 
 type Data = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
@@ -56,7 +60,10 @@ pub fn environment(
         };
         for (key, value) in found.into_iter().flatten() {
             let name = format!("{prefix}{key}");
-            let binary = source.config_map_ref.as_ref().is_some_and(|map| sources.binary.contains(&(map.name.clone(), key.clone())));
+            let binary = source
+                .config_map_ref
+                .as_ref()
+                .is_some_and(|map| sources.binary.contains(&(map.name.clone(), key.clone())));
             if binary || !is_environment_name(&name) {
                 continue;
             }
@@ -94,7 +101,9 @@ fn resolve_value_from(
     facts: &NodeFacts,
 ) -> Result<Option<String>, ConfigError> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let missing = |kind: &str, name: &str, key: &str| ConfigError(format!("couldn't find key {key} in {kind} {namespace}/{name}"));
+    let missing = |kind: &str, name: &str, key: &str| {
+        ConfigError(format!("couldn't find key {key} in {kind} {namespace}/{name}"))
+    };
     if let Some(selector) = &from.field_ref {
         return downward::field(pod, facts, &selector.field_path).map(Some);
     }
@@ -104,27 +113,39 @@ fn resolve_value_from(
     if let Some(selector) = &from.config_map_key_ref {
         // `binaryData` is for files.
         let binary = sources.binary.contains(&(selector.name.clone(), selector.key.clone()));
-        let found = get_object(&sources.config_maps, "configmap", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
+        let found =
+            get_object(&sources.config_maps, "configmap", &selector.name, selector.optional)?
+                .map(|data| data.get(&selector.key));
         return key_value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
             missing("ConfigMap", &selector.name, &selector.key)
         });
     }
     if let Some(selector) = &from.secret_key_ref {
-        let found = get_object(&sources.secrets, "secret", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
-        return key_value(found, selector.optional, || missing("Secret", &selector.name, &selector.key));
+        let found = get_object(&sources.secrets, "secret", &selector.name, selector.optional)?
+            .map(|data| data.get(&selector.key));
+        return key_value(found, selector.optional, || {
+            missing("Secret", &selector.name, &selector.key)
+        });
     }
     if let Some(selector) = &from.file_key_ref {
         let found = sources.file_values.get(&FileKey::from(selector));
         if found.is_none() && selector.optional != Some(true) {
             let FileKeySelector { key, path, volume_name, .. } = selector;
-            return Err(ConfigError(format!("couldn't find key {key} in env file {path:?} of volume {volume_name:?}")));
+            return Err(ConfigError(format!(
+                "couldn't find key {key} in env file {path:?} of volume {volume_name:?}"
+            )));
         }
         return Ok(found.cloned());
     }
     Err(ConfigError("env[].valueFrom has no supported source".into()))
 }
 
-fn get_object<'a>(data: &'a Data, kind: &str, name: &str, optional: Option<bool>) -> Result<Option<&'a BTreeMap<String, Vec<u8>>>, ConfigError> {
+fn get_object<'a>(
+    data: &'a Data,
+    kind: &str,
+    name: &str,
+    optional: Option<bool>,
+) -> Result<Option<&'a BTreeMap<String, Vec<u8>>>, ConfigError> {
     match data.get(name) {
         Some(found) => Ok(Some(found)),
         None if optional == Some(true) => Ok(None),
@@ -169,7 +190,9 @@ impl OrderedEnv {
     fn set(&mut self, name: &str, value: String) -> Result<(), ConfigError> {
         self.bytes = self.bytes.saturating_add(name.len()).saturating_add(value.len());
         if self.bytes > MAX_ARGUMENTS_BYTES {
-            return Err(ConfigError(format!("environment variables total more than {MAX_ARGUMENTS_BYTES} bytes")));
+            return Err(ConfigError(format!(
+                "environment variables total more than {MAX_ARGUMENTS_BYTES} bytes"
+            )));
         }
         match self.indices.get(name) {
             Some(index) => self.entries[*index].1 = value,
@@ -193,18 +216,38 @@ mod tests {
         run_with(container, image, &[])
     }
 
-    fn run_with(container: Value, image: &[&str], links: &[Link]) -> Result<Vec<(String, String)>, ConfigError> {
+    fn run_with(
+        container: Value,
+        image: &[&str],
+        links: &[Link],
+    ) -> Result<Vec<(String, String)>, ConfigError> {
         let mut container = container;
         container["name"] = json!("main");
         let pod: Pod = piecework_codec::from_value(json!({
-            "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"app": "x"}, "annotations": {"a/b": "note"}},
-            "spec": {"nodeName": "node-1", "serviceAccountName": "default", "containers": [container]}
+            "metadata": {
+                "name": "p",
+                "namespace": "n",
+                "uid": "u",
+                "labels": {"app": "x"},
+                "annotations": {"a/b": "note"},
+            },
+            "spec": {
+                "nodeName": "node-1",
+                "serviceAccountName": "default",
+                "containers": [container],
+            },
         }))
         .unwrap();
-        let data = |value: &str| [("k".to_owned(), value.as_bytes().to_vec()), ("1bad".to_owned(), b"x".to_vec())].into();
+        let data = |value: &str| {
+            [("k".to_owned(), value.as_bytes().to_vec()), ("1bad".to_owned(), b"x".to_vec())].into()
+        };
         let sources = Sources {
             config_maps: [("cm".to_owned(), data("from-map"))].into(),
-            secrets: [("sec".to_owned(), data("from-secret")), ("latin".to_owned(), [("k".to_owned(), b"p\xe4".to_vec())].into())].into(),
+            secrets: [
+                ("sec".to_owned(), data("from-secret")),
+                ("latin".to_owned(), [("k".to_owned(), b"p\xe4".to_vec())].into()),
+            ]
+            .into(),
             ..Sources::default()
         };
         let facts = NodeFacts {
@@ -217,25 +260,44 @@ mod tests {
         };
         let image: Vec<String> = image.iter().map(|entry| (*entry).to_owned()).collect();
         let spec = pod.spec.clone().unwrap();
-        environment(&pod, &spec.containers[0], &image, &sources, &facts, links).map(|environment| environment.variables)
+        environment(&pod, &spec.containers[0], &image, &sources, &facts, links)
+            .map(|environment| environment.variables)
     }
 
     #[test]
     fn resolves_values() {
-        let field = |path: &str| json!({"env": [{"name": "V", "valueFrom": {"fieldRef": {"fieldPath": path}}}]});
+        let field = |path: &str| {
+            json!({
+                "env": [{"name": "V", "valueFrom": {"fieldRef": {"fieldPath": path}}}],
+            })
+        };
         let resource = |resource: &str, divisor: &str| {
-            json!({"env": [{"name": "V", "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": divisor}}}],
-                   "resources": {"limits": {"cpu": "500m"}, "requests": {"memory": "10Mi"}}})
+            json!({
+                "env": [{
+                    "name": "V",
+                    "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": divisor}},
+                }],
+                "resources": {"limits": {"cpu": "500m"}, "requests": {"memory": "10Mi"}},
+            })
         };
         let cases: Vec<(Value, &str)> = vec![
             (json!({"env": [{"name": "V", "value": "x"}]}), "V=x"),
             (json!({"env": [{"name": "V"}]}), "V="),
             (json!({"envFrom": [{"secretRef": {"name": "latin"}}]}), "k=p\u{fffd}"),
             (
-                json!({"env": [{"name": "A", "value": "1"}, {"name": "V", "value": "$(A)$(B)"}, {"name": "B", "value": "2"}]}),
+                json!({
+                    "env": [
+                        {"name": "A", "value": "1"},
+                        {"name": "V", "value": "$(A)$(B)"},
+                        {"name": "B", "value": "2"}
+                    ],
+                }),
                 "A=1 V=1$(B) B=2",
             ),
-            (json!({"env": [{"name": "V", "value": "1"}, {"name": "V", "value": "$(V)2"}]}), "V=12"),
+            (
+                json!({"env": [{"name": "V", "value": "1"}, {"name": "V", "value": "$(V)2"}]}),
+                "V=12",
+            ),
             (field("metadata.name"), "V=p"),
             (field("metadata.namespace"), "V=n"),
             (field("metadata.uid"), "V=u"),
@@ -251,64 +313,154 @@ mod tests {
             (resource("limits.memory", "1Mi"), "V=1024"),
             (resource("requests.memory", "0"), "V=10485760"),
             (resource("requests.cpu", "1m"), "V=500"),
-            (json!({"env": [{"name": "V", "valueFrom": {"configMapKeyRef": {"name": "cm", "key": "k"}}}]}), "V=from-map"),
-            (json!({"env": [{"name": "V", "valueFrom": {"secretKeyRef": {"name": "sec", "key": "k"}}}]}), "V=from-secret"),
-            (json!({"env": [{"name": "V", "valueFrom": {"secretKeyRef": {"name": "no", "key": "k", "optional": true}}}]}), ""),
-            (json!({"env": [{"name": "V", "valueFrom": {"configMapKeyRef": {"name": "cm", "key": "no", "optional": true}}}]}), ""),
             (
-                json!({"envFrom": [{"configMapRef": {"name": "cm"}}, {"prefix": "S_", "secretRef": {"name": "sec"}}]}),
+                json!({
+                    "env": [{
+                        "name": "V",
+                        "valueFrom": {"configMapKeyRef": {"name": "cm", "key": "k"}},
+                    }],
+                }),
+                "V=from-map",
+            ),
+            (
+                json!({
+                    "env": [{
+                        "name": "V",
+                        "valueFrom": {"secretKeyRef": {"name": "sec", "key": "k"}},
+                    }],
+                }),
+                "V=from-secret",
+            ),
+            (
+                json!({
+                    "env": [{
+                        "name": "V",
+                        "valueFrom": {"secretKeyRef": {"name": "no", "key": "k", "optional": true}},
+                    }],
+                }),
+                "",
+            ),
+            (
+                json!({
+                    "env": [{
+                        "name": "V",
+                        "valueFrom": {
+                            "configMapKeyRef": {"name": "cm", "key": "no", "optional": true},
+                        },
+                    }],
+                }),
+                "",
+            ),
+            (
+                json!({
+                    "envFrom": [
+                        {"configMapRef": {"name": "cm"}},
+                        {"prefix": "S_", "secretRef": {"name": "sec"}}
+                    ],
+                }),
                 "1bad=x k=from-map S_1bad=x S_k=from-secret",
             ),
-            (json!({"envFrom": [{"configMapRef": {"name": "cm"}}], "env": [{"name": "k", "value": "own"}]}), "1bad=x k=own"),
+            (
+                json!({
+                    "envFrom": [{"configMapRef": {"name": "cm"}}],
+                    "env": [{"name": "k", "value": "own"}],
+                }),
+                "1bad=x k=own",
+            ),
             (json!({"envFrom": [{"configMapRef": {"name": "no", "optional": true}}]}), ""),
         ];
         for (container, expected) in cases {
             let actual = run(container.clone(), &[]).unwrap();
-            let actual: Vec<String> = actual.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+            let actual: Vec<String> =
+                actual.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
             assert_eq!(actual.join(" "), expected, "{container}");
         }
     }
 
     #[test]
     fn rejects_exponential_expansion() {
-        let times = |name: &str, source: &str, times: usize| json!({"name": name, "value": format!("$({source})").repeat(times)});
+        let times = |name: &str, source: &str, times: usize| {
+            json!({
+                "name": name,
+                "value": format!("$({source})").repeat(times),
+            })
+        };
         let first = json!({"name": "A", "value": "x".repeat(1000)});
-        let variables = run(json!({"env": [first, times("B", "A", 100), times("C", "B", 10)]}), &[]).unwrap();
+        let variables =
+            run(json!({"env": [first, times("B", "A", 100), times("C", "B", 10)]}), &[]).unwrap();
         assert_eq!(variables[2].1.len(), 1_000_000);
-        let env: Vec<Value> =
-            [first, times("B", "A", 100)].into_iter().chain((0..10).map(|name| times(&format!("C{name}"), "B", 20))).collect();
+        let env: Vec<Value> = [first, times("B", "A", 100)]
+            .into_iter()
+            .chain((0..10).map(|name| times(&format!("C{name}"), "B", 20)))
+            .collect();
         assert!(run(json!({"env": env}), &[]).unwrap_err().0.contains("more than 8388608 bytes"));
     }
 
     #[test]
     fn image_variables_come_first_and_are_not_referenced() {
-        let actual = run(json!({"env": [{"name": "PATH", "value": "/x"}, {"name": "V", "value": "$(HOME)"}]}), &["PATH=/bin", "HOME=/root"])
-            .unwrap();
-        assert_eq!(actual, [("PATH", "/x"), ("HOME", "/root"), ("V", "$(HOME)")].map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let actual = run(
+            json!({"env": [{"name": "PATH", "value": "/x"}, {"name": "V", "value": "$(HOME)"}]}),
+            &["PATH=/bin", "HOME=/root"],
+        )
+        .unwrap();
+        assert_eq!(
+            actual,
+            [("PATH", "/x"), ("HOME", "/root"), ("V", "$(HOME)")]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        );
     }
 
     #[test]
     fn service_links_can_be_overridden_and_referenced() {
-        let link = Link { name: "q".into(), address: "10.96.0.9".into(), ports: vec![(String::new(), 80, "TCP".into())] };
-        let container = json!({"env": [{"name": "Q_SERVICE_PORT", "value": "81"}, {"name": "URL", "value": "http://$(Q_SERVICE_HOST):$(Q_SERVICE_PORT)"}]});
+        let link = Link {
+            name: "q".into(),
+            address: "10.96.0.9".into(),
+            ports: vec![(String::new(), 80, "TCP".into())],
+        };
+        let container = json!({
+            "env": [
+                {"name": "Q_SERVICE_PORT", "value": "81"},
+                {"name": "URL", "value": "http://$(Q_SERVICE_HOST):$(Q_SERVICE_PORT)"}
+            ],
+        });
         let actual = run_with(container, &["Q_PORT=image"], &[link]).unwrap();
-        let actual: Vec<String> = actual.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let expected = "Q_PORT=tcp://10.96.0.9:80 Q_SERVICE_PORT=81 URL=http://10.96.0.9:81 Q_SERVICE_HOST=10.96.0.9 Q_PORT_80_TCP=tcp://10.96.0.9:80 \
-                      Q_PORT_80_TCP_PROTO=tcp Q_PORT_80_TCP_PORT=80 Q_PORT_80_TCP_ADDR=10.96.0.9";
+        let actual: Vec<String> =
+            actual.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let expected = "Q_PORT=tcp://10.96.0.9:80 Q_SERVICE_PORT=81 URL=http://10.96.0.9:81 \
+             Q_SERVICE_HOST=10.96.0.9 Q_PORT_80_TCP=tcp://10.96.0.9:80 Q_PORT_80_TCP_PROTO=tcp \
+             Q_PORT_80_TCP_PORT=80 Q_PORT_80_TCP_ADDR=10.96.0.9";
         assert_eq!(actual.join(" "), expected);
     }
 
     #[test]
     fn missing_references_are_named() {
         let cases = [
-            (json!({"env": [{"name": "V", "valueFrom": {"configMapKeyRef": {"name": "no", "key": "k"}}}]}), "configmap \"no\" not found"),
             (
-                json!({"env": [{"name": "V", "valueFrom": {"secretKeyRef": {"name": "sec", "key": "no"}}}]}),
+                json!({
+                    "env": [{
+                        "name": "V",
+                        "valueFrom": {"configMapKeyRef": {"name": "no", "key": "k"}},
+                    }],
+                }),
+                "configmap \"no\" not found",
+            ),
+            (
+                json!({
+                    "env": [{
+                        "name": "V",
+                        "valueFrom": {"secretKeyRef": {"name": "sec", "key": "no"}},
+                    }],
+                }),
                 "couldn't find key no in Secret n/sec",
             ),
             (json!({"envFrom": [{"secretRef": {"name": "no"}}]}), "secret \"no\" not found"),
             (
-                json!({"env": [{"name": "V", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "p", "key": "k"}}}]}),
+                json!({
+                    "env": [{
+                        "name": "V",
+                        "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "p", "key": "k"}},
+                    }],
+                }),
                 "couldn't find key k in env file \"p\" of volume \"v\"",
             ),
             (

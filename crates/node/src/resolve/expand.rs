@@ -87,8 +87,9 @@ mod tests {
 
     #[test]
     fn references_escapes_and_broken_references() {
-        let variables: BTreeMap<String, String> =
-            [("A", "1"), ("B", "$(A)"), ("EMPTY", "")].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let variables: BTreeMap<String, String> = [("A", "1"), ("B", "$(A)"), ("EMPTY", "")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
         let cases = [
             ("plain", "plain"),
             ("$(A)", "1"),
@@ -118,9 +119,17 @@ mod tests {
         let variables: BTreeMap<String, String> = [("A".to_owned(), "x".repeat(100_000))].into();
         assert_eq!(expand(&"$(A)".repeat(10), &variables).len(), 1_000_000);
         let long = expand(&"$(A)".repeat(1000), &variables);
-        assert!((MAX_EXPANDED_BYTES..MAX_EXPANDED_BYTES + 200_000).contains(&long.len()), "{}", long.len());
+        assert!(
+            (MAX_EXPANDED_BYTES..MAX_EXPANDED_BYTES + 200_000).contains(&long.len()),
+            "{}",
+            long.len()
+        );
         let args = expand_args(&vec!["$(A)".to_owned(); 1000], &variables);
         let bytes: usize = args.iter().map(String::len).sum();
-        assert!(args.len() == 1000 && (MAX_ARGUMENTS_BYTES..MAX_ARGUMENTS_BYTES + 200_000).contains(&bytes), "{bytes}");
+        assert!(
+            args.len() == 1000
+                && (MAX_ARGUMENTS_BYTES..MAX_ARGUMENTS_BYTES + 200_000).contains(&bytes),
+            "{bytes}"
+        );
     }
 }

@@ -35,8 +35,8 @@ pub enum ResolveError {
     Volume { step: &'static str, volume: String, reason: String },
     /// A claim, given as `namespace/name`, has no usable volume.
     #[error(
-        "Unable to attach or mount volumes: unmounted volumes=[{volume}], unattached volumes=[], failed to process volumes=[{volume}]: \
-         error processing PVC {claim}: {reason}"
+        "Unable to attach or mount volumes: unmounted volumes=[{volume}], unattached volumes=[], \
+         failed to process volumes=[{volume}]: error processing PVC {claim}: {reason}"
     )]
     Claim { volume: String, claim: String, reason: String },
 }

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use piecework_images::ImageConfig;
 
-use super::ConfigError;
-use super::expand::expand_args;
+use super::{ConfigError, expand::expand_args};
 
 /// Builds the command line. `command` replaces the image's ENTRYPOINT and CMD; `args` alone
 /// replaces only CMD.
@@ -15,8 +14,13 @@ use super::expand::expand_args;
 /// # Errors
 ///
 /// Fails if the result is empty.
-pub fn arguments(container: &Container, image: &ImageConfig, variables: &BTreeMap<String, String>) -> Result<Vec<String>, ConfigError> {
-    let expanded = |list: &Option<Vec<String>>| expand_args(list.as_deref().unwrap_or_default(), variables);
+pub fn arguments(
+    container: &Container,
+    image: &ImageConfig,
+    variables: &BTreeMap<String, String>,
+) -> Result<Vec<String>, ConfigError> {
+    let expanded =
+        |list: &Option<Vec<String>>| expand_args(list.as_deref().unwrap_or_default(), variables);
     let command = expanded(&container.command);
     let args = expanded(&container.args);
     // As in containerd, `ENTRYPOINT [""]` means no entrypoint.
@@ -27,7 +31,9 @@ pub fn arguments(container: &Container, image: &ImageConfig, variables: &BTreeMa
         (true, true) => [entrypoint, image.cmd.clone()].concat(),
     };
     if line.is_empty() {
-        return Err(ConfigError("no command specified: neither the container nor its image names a program".into()));
+        return Err(ConfigError(
+            "no command specified: neither the container nor its image names a program".into(),
+        ));
     }
     Ok(line)
 }
@@ -35,7 +41,10 @@ pub fn arguments(container: &Container, image: &ImageConfig, variables: &BTreeMa
 /// Returns the container's working directory, falling back to the image's and then `/`.
 pub fn working_dir(container: &Container, image: &ImageConfig) -> String {
     let explicit = container.working_dir.clone().unwrap_or_default();
-    [explicit, image.working_dir.clone()].into_iter().find(|dir| !dir.is_empty()).unwrap_or_else(|| "/".to_owned())
+    [explicit, image.working_dir.clone()]
+        .into_iter()
+        .find(|dir| !dir.is_empty())
+        .unwrap_or_else(|| "/".to_owned())
 }
 
 /// Returns `user[:group]` for the runtime. The container's settings override the Pod's, which
@@ -44,24 +53,45 @@ pub fn working_dir(container: &Container, image: &ImageConfig) -> String {
 /// # Errors
 ///
 /// Fails if `runAsNonRoot` is set and the user is root or not numeric.
-pub fn user(pod: &str, spec: &PodSpec, container: &Container, image: &ImageConfig) -> Result<String, ConfigError> {
+pub fn user(
+    pod: &str,
+    spec: &PodSpec,
+    container: &Container,
+    image: &ImageConfig,
+) -> Result<String, ConfigError> {
     let subject = format!("(pod: {pod:?}, container: {})", container.name);
     let pod = spec.security_context.as_ref();
     let context = container.security_context.as_ref();
-    let uid = context.and_then(|context| context.run_as_user).or_else(|| pod.and_then(|pod| pod.run_as_user));
-    let gid = context.and_then(|context| context.run_as_group).or_else(|| pod.and_then(|pod| pod.run_as_group));
-    let non_root = context.and_then(|context| context.run_as_non_root).or_else(|| pod.and_then(|pod| pod.run_as_non_root)) == Some(true);
+    let uid = context
+        .and_then(|context| context.run_as_user)
+        .or_else(|| pod.and_then(|pod| pod.run_as_user));
+    let gid = context
+        .and_then(|context| context.run_as_group)
+        .or_else(|| pod.and_then(|pod| pod.run_as_group));
+    let non_root = context
+        .and_then(|context| context.run_as_non_root)
+        .or_else(|| pod.and_then(|pod| pod.run_as_non_root))
+        == Some(true);
     let image_user = image.user.split(':').next().unwrap_or_default();
     // Parse like the runtime: `00` and `+0` are root too, as is 2^32 in old containerd versions.
     let image_uid = if image_user.is_empty() { Some(0) } else { image_user.parse::<i32>().ok() };
     if non_root {
         match (uid, image_uid) {
-            (Some(0), _) => return Err(ConfigError(format!("container's runAsUser breaks non-root policy {subject}"))),
+            (Some(0), _) => {
+                return Err(ConfigError(format!(
+                    "container's runAsUser breaks non-root policy {subject}"
+                )));
+            }
             (Some(_), _) => {}
-            (None, Some(0)) => return Err(ConfigError(format!("container has runAsNonRoot and image will run as root {subject}"))),
+            (None, Some(0)) => {
+                return Err(ConfigError(format!(
+                    "container has runAsNonRoot and image will run as root {subject}"
+                )));
+            }
             (None, None) => {
                 return Err(ConfigError(format!(
-                    "container has runAsNonRoot and image has non-numeric user ({image_user}), cannot verify user is non-root {subject}"
+                    "container has runAsNonRoot and image has non-numeric user ({image_user}), \
+                     cannot verify user is non-root {subject}"
                 )));
             }
             (None, Some(_)) => {}
@@ -82,7 +112,10 @@ pub fn supplemental_groups(spec: &PodSpec) -> Vec<u32> {
     let Some(context) = &spec.security_context else { return Vec::new() };
     let listed = context.supplemental_groups.iter().flatten().chain(context.fs_group.iter());
     let mut seen = std::collections::BTreeSet::new();
-    listed.filter_map(|group| u32::try_from(*group).ok()).filter(|group| seen.insert(*group)).collect()
+    listed
+        .filter_map(|group| u32::try_from(*group).ok())
+        .filter(|group| seen.insert(*group))
+        .collect()
 }
 
 #[cfg(test)]
@@ -107,7 +140,12 @@ mod tests {
             (json!({"args": ["x"]}), vec!["/e"], vec!["c"], Some("/e x")),
             (json!({"command": ["p"]}), vec!["/e"], vec!["c"], Some("p")),
             (json!({"command": ["p"], "args": ["x"]}), vec!["/e"], vec!["c"], Some("p x")),
-            (json!({"command": ["$(V)"], "args": ["$$(V)", "$(W)"]}), vec![], vec![], Some("1 $(V) $(W)")),
+            (
+                json!({"command": ["$(V)"], "args": ["$$(V)", "$(W)"]}),
+                vec![],
+                vec![],
+                Some("1 $(V) $(W)"),
+            ),
             (json!({"command": [], "args": []}), vec!["$(V)"], vec![], Some("$(V)")),
             (json!({}), vec![], vec![], None),
         ];
@@ -117,14 +155,20 @@ mod tests {
                 cmd: cmd.into_iter().map(str::to_owned).collect(),
                 ..ImageConfig::default()
             };
-            let actual = arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into()).ok();
+            let actual =
+                arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into())
+                    .ok();
             assert_eq!(actual.map(|line| line.join(" ")).as_deref(), expected, "{spec}");
         }
     }
 
     #[test]
     fn an_empty_entrypoint_is_none() {
-        let image = ImageConfig { entrypoint: vec![String::new()], cmd: vec!["sh".into()], ..ImageConfig::default() };
+        let image = ImageConfig {
+            entrypoint: vec![String::new()],
+            cmd: vec!["sh".into()],
+            ..ImageConfig::default()
+        };
         assert_eq!(arguments(&Container::default(), &image, &BTreeMap::new()).unwrap(), ["sh"]);
     }
 
@@ -150,14 +194,18 @@ mod tests {
                 json!({"runAsNonRoot": true}),
                 json!({"runAsUser": 0}),
                 "7",
-                Err("container's runAsUser breaks non-root policy (pod: \"p_n(u)\", container: main)"),
+                Err("container's runAsUser breaks non-root policy (pod: \"p_n(u)\", container: \
+                     main)"),
             ),
             (json!({"runAsNonRoot": true}), json!({"runAsNonRoot": false}), "", Ok("0")),
         ];
         for (pod, explicit, image, expected) in cases {
-            let spec: PodSpec = piecework_codec::from_value(json!({"containers": [], "securityContext": pod})).unwrap();
+            let spec: PodSpec =
+                piecework_codec::from_value(json!({"containers": [], "securityContext": pod}))
+                    .unwrap();
             let image = ImageConfig { user: image.into(), ..ImageConfig::default() };
-            let actual = user("p_n(u)", &spec, &container(json!({"securityContext": explicit})), &image);
+            let actual =
+                user("p_n(u)", &spec, &container(json!({"securityContext": explicit})), &image);
             match expected {
                 Ok(expected) => assert_eq!(actual.unwrap(), expected),
                 Err(part) => assert!(actual.unwrap_err().0.contains(part), "{part}"),

@@ -3,12 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, DownwardAPIVolumeSource, Pod, PodSpec, ProjectedVolumeSource};
+use k8s_openapi::api::core::v1::{
+    DownwardAPIVolumeFile, DownwardAPIVolumeSource, Pod, PodSpec, ProjectedVolumeSource,
+};
 
-use super::ConfigError;
-use super::downward::{self, NodeFacts};
-use super::sources::Sources;
-use super::volumes::{DEFAULT_FILE_MODE, File, SizeBudget, files, fs_group, relative_path, dedup_by_path, mode_bits};
+use super::{
+    ConfigError,
+    downward::{self, NodeFacts},
+    sources::Sources,
+    volumes::{
+        DEFAULT_FILE_MODE, File, SizeBudget, dedup_by_path, files, fs_group, mode_bits,
+        relative_path,
+    },
+};
 use crate::pod::spec::all_containers;
 
 /// Mode of a token when the Pod has a single user or an `fsGroup`. Group read access is added
@@ -29,8 +36,16 @@ pub struct VolumeInputs<'a> {
 /// # Errors
 ///
 /// Fails if an item is invalid or the size budget is exceeded.
-pub fn downward_api(source: &DownwardAPIVolumeSource, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
-    field_files(source.items.as_deref().unwrap_or_default(), source.default_mode.unwrap_or(DEFAULT_FILE_MODE), inputs).map(dedup_by_path)
+pub fn downward_api(
+    source: &DownwardAPIVolumeSource,
+    inputs: &VolumeInputs<'_>,
+) -> Result<Vec<File>, ConfigError> {
+    field_files(
+        source.items.as_deref().unwrap_or_default(),
+        source.default_mode.unwrap_or(DEFAULT_FILE_MODE),
+        inputs,
+    )
+    .map(dedup_by_path)
 }
 
 /// Builds the files of a projected volume. If sources share a path, the last one wins.
@@ -38,29 +53,59 @@ pub fn downward_api(source: &DownwardAPIVolumeSource, inputs: &VolumeInputs<'_>)
 /// # Errors
 ///
 /// Fails if a source is missing, invalid or unsupported, or if the size budget is exceeded.
-pub fn projected(volume: &str, source: &ProjectedVolumeSource, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
+pub fn projected(
+    volume: &str,
+    source: &ProjectedVolumeSource,
+    inputs: &VolumeInputs<'_>,
+) -> Result<Vec<File>, ConfigError> {
     let mode = source.default_mode.unwrap_or(DEFAULT_FILE_MODE);
     let mut all = Vec::new();
     for part in source.sources.iter().flatten() {
         let source_files = if let Some(part) = &part.config_map {
-            key_files("configmap", &part.name, &inputs.sources.config_maps, part.items.as_deref(), mode, part.optional, &inputs.budget)?
+            key_files(
+                "configmap",
+                &part.name,
+                &inputs.sources.config_maps,
+                part.items.as_deref(),
+                mode,
+                part.optional,
+                &inputs.budget,
+            )?
         } else if let Some(part) = &part.secret {
-            key_files("secret", &part.name, &inputs.sources.secrets, part.items.as_deref(), mode, part.optional, &inputs.budget)?
+            key_files(
+                "secret",
+                &part.name,
+                &inputs.sources.secrets,
+                part.items.as_deref(),
+                mode,
+                part.optional,
+                &inputs.budget,
+            )?
         } else if let Some(part) = &part.downward_api {
             field_files(part.items.as_deref().unwrap_or_default(), mode, inputs)?
         } else if let Some(part) = &part.service_account_token {
             let key = (volume.to_owned(), part.path.clone());
             let content = inputs.sources.tokens.get(&key).cloned();
-            let content = content.ok_or_else(|| ConfigError(format!("no token for {:?} of volume {volume:?}", part.path)))?;
+            let content = content.ok_or_else(|| {
+                ConfigError(format!("no token for {:?} of volume {volume:?}", part.path))
+            })?;
             // Restrict the mode when the reading user or group is known.
             let owner = inputs.pod.spec.as_ref().and_then(common_user);
-            let restricted = owner.is_some() || inputs.pod.spec.as_ref().and_then(fs_group).is_some();
-            vec![File { path: relative_path(&part.path)?, content, mode: if restricted { TOKEN_MODE } else { mode_bits(mode) }, owner }]
+            let restricted =
+                owner.is_some() || inputs.pod.spec.as_ref().and_then(fs_group).is_some();
+            vec![File {
+                path: relative_path(&part.path)?,
+                content,
+                mode: if restricted { TOKEN_MODE } else { mode_bits(mode) },
+                owner,
+            }]
         } else if *part == Default::default() {
             // Templates produce empty sources for disabled branches.
             Vec::new()
         } else {
-            return Err(ConfigError(format!("volume {volume:?} has a source that is not supported")));
+            return Err(ConfigError(format!(
+                "volume {volume:?} has a source that is not supported"
+            )));
         };
         all.extend(source_files);
     }
@@ -70,7 +115,9 @@ pub fn projected(volume: &str, source: &ProjectedVolumeSource, inputs: &VolumeIn
 /// Returns the `runAsUser` shared by all containers, if any.
 fn common_user(spec: &PodSpec) -> Option<u32> {
     let pod_user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
-    let mut users = all_containers(spec).map(|container| container.security_context.as_ref().and_then(|own| own.run_as_user).or(pod_user));
+    let mut users = all_containers(spec).map(|container| {
+        container.security_context.as_ref().and_then(|own| own.run_as_user).or(pod_user)
+    });
     let first = users.next()??;
     if users.all(|user| user == Some(first)) { u32::try_from(first).ok() } else { None }
 }
@@ -92,18 +139,32 @@ fn key_files(
     }
 }
 
-fn field_files(items: &[DownwardAPIVolumeFile], default_mode: i32, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
+fn field_files(
+    items: &[DownwardAPIVolumeFile],
+    default_mode: i32,
+    inputs: &VolumeInputs<'_>,
+) -> Result<Vec<File>, ConfigError> {
     items
         .iter()
         .map(|item| {
             let text = if let Some(selector) = &item.field_ref {
                 volume_field(inputs.pod, inputs.facts, &selector.field_path)?
             } else if let Some(selector) = &item.resource_field_ref {
-                let containers = inputs.pod.spec.as_ref().map(|spec| spec.containers.as_slice()).unwrap_or_default();
-                let own = containers.first().ok_or_else(|| ConfigError("the Pod has no containers".into()))?;
+                let containers = inputs
+                    .pod
+                    .spec
+                    .as_ref()
+                    .map(|spec| spec.containers.as_slice())
+                    .unwrap_or_default();
+                let own = containers
+                    .first()
+                    .ok_or_else(|| ConfigError("the Pod has no containers".into()))?;
                 downward::resource(inputs.pod, own, inputs.facts, selector)?
             } else {
-                return Err(ConfigError(format!("file {:?} has neither fieldRef nor resourceFieldRef", item.path)));
+                return Err(ConfigError(format!(
+                    "file {:?} has neither fieldRef nor resourceFieldRef",
+                    item.path
+                )));
             };
             inputs.budget.add(text.as_bytes())?;
             Ok(File {
@@ -124,7 +185,11 @@ fn volume_field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, Conf
         "metadata.annotations" => pod.metadata.annotations.as_ref(),
         _ => return downward::field(pod, facts, path),
     };
-    let lines: Vec<String> = list.into_iter().flatten().map(|(key, value)| format!("{key}={}", go_quote(value))).collect();
+    let lines: Vec<String> = list
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| format!("{key}={}", go_quote(value)))
+        .collect();
     Ok(lines.join("\n"))
 }
 
@@ -138,7 +203,9 @@ fn go_quote(text: &str) -> String {
             '\n' => quoted.push_str("\\n"),
             '\r' => quoted.push_str("\\r"),
             '\t' => quoted.push_str("\\t"),
-            _ if character.is_ascii_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(character))),
+            _ if character.is_ascii_control() => {
+                quoted.push_str(&format!("\\x{:02x}", u32::from(character)))
+            }
             _ => quoted.push(character),
         }
     }
@@ -160,7 +227,8 @@ mod tests {
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1500m"}}}]},
         }))
         .unwrap();
-        let data: BTreeMap<String, Vec<u8>> = [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
+        let data: BTreeMap<String, Vec<u8>> =
+            [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
         let sources = Sources {
             config_maps: [("cm".to_owned(), data.clone())].into(),
             secrets: [("s".to_owned(), data)].into(),
@@ -168,13 +236,29 @@ mod tests {
             ..Sources::default()
         };
         let facts = NodeFacts::default();
-        let inputs = VolumeInputs { pod: &pod, facts: &facts, sources: &sources, budget: SizeBudget::default() };
+        let inputs = VolumeInputs {
+            pod: &pod,
+            facts: &facts,
+            sources: &sources,
+            budget: SizeBudget::default(),
+        };
         let files = match (volume.get("projected"), volume.get("downwardAPI")) {
-            (Some(source), _) => projected("v", &serde_json::from_value(source.clone()).unwrap(), &inputs)?,
-            (_, Some(source)) => downward_api(&serde_json::from_value(source.clone()).unwrap(), &inputs)?,
+            (Some(source), _) => {
+                projected("v", &serde_json::from_value(source.clone()).unwrap(), &inputs)?
+            }
+            (_, Some(source)) => {
+                downward_api(&serde_json::from_value(source.clone()).unwrap(), &inputs)?
+            }
             _ => Vec::new(),
         };
-        let texts = files.iter().map(|file| format!("{}={}:{:o}", file.path.display(), String::from_utf8_lossy(&file.content), file.mode));
+        let texts = files.iter().map(|file| {
+            format!(
+                "{}={}:{:o}",
+                file.path.display(),
+                String::from_utf8_lossy(&file.content),
+                file.mode
+            )
+        });
         Ok(texts.collect::<Vec<_>>().join(" "))
     }
 
@@ -190,10 +274,24 @@ mod tests {
         ];
         for (context, own, mode, owner) in cases {
             let containers = own.map(|own| json!({"name": "c", "securityContext": own}));
-            let pod: Pod = piecework_codec::from_value(json!({"spec": {"securityContext": context, "containers": containers}})).unwrap();
-            let sources = Sources { tokens: [(("v".to_owned(), "t".to_owned()), b"jwt".to_vec())].into(), ..Sources::default() };
-            let inputs = VolumeInputs { pod: &pod, facts: &NodeFacts::default(), sources: &sources, budget: SizeBudget::default() };
-            let source = serde_json::from_value(json!({"sources": [{"serviceAccountToken": {"path": "t"}}]})).unwrap();
+            let pod: Pod = piecework_codec::from_value(
+                json!({"spec": {"securityContext": context, "containers": containers}}),
+            )
+            .unwrap();
+            let sources = Sources {
+                tokens: [(("v".to_owned(), "t".to_owned()), b"jwt".to_vec())].into(),
+                ..Sources::default()
+            };
+            let inputs = VolumeInputs {
+                pod: &pod,
+                facts: &NodeFacts::default(),
+                sources: &sources,
+                budget: SizeBudget::default(),
+            };
+            let source = serde_json::from_value(
+                json!({"sources": [{"serviceAccountToken": {"path": "t"}}]}),
+            )
+            .unwrap();
             let files = projected("v", &source, &inputs).unwrap();
             assert_eq!((files[0].mode, files[0].owner), (mode, owner), "{pod:?}");
         }
@@ -201,37 +299,101 @@ mod tests {
 
     #[test]
     fn builds_volume_files() {
-        let namespace = || json!({"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}});
+        let namespace = || {
+            json!({
+                "downwardAPI": {
+                    "items": [{
+                        "path": "namespace",
+                        "fieldRef": {"fieldPath": "metadata.namespace"},
+                    }],
+                },
+            })
+        };
         let cases = [
             (
-                json!({"projected": {"defaultMode": 0o440, "sources": [
-                    {"serviceAccountToken": {"path": "token"}},
-                    {"configMap": {"name": "cm", "items": [{"key": "a", "path": "ca.crt", "mode": 0o400}]}}, namespace()]}}),
+                json!({
+                    "projected": {
+                        "defaultMode": 0o440,
+                        "sources": [
+                            {"serviceAccountToken": {"path": "token"}},
+                            {
+                                "configMap": {
+                                    "name": "cm",
+                                    "items": [{"key": "a", "path": "ca.crt", "mode": 0o400}],
+                                },
+                            },
+                            namespace()
+                        ],
+                    },
+                }),
                 "ca.crt=1:400 namespace=n:440 token=jwt:440",
             ),
             (
-                json!({"projected": {"sources": [{"secret": {"name": "s"}}, {"configMap": {"name": "none", "optional": true}}]}}),
+                json!({
+                    "projected": {
+                        "sources": [
+                            {"secret": {"name": "s"}},
+                            {"configMap": {"name": "none", "optional": true}}
+                        ],
+                    },
+                }),
                 "a=1:644 b=2:644",
             ),
             (
-                json!({"projected": {"sources": [{"secret": {"name": "s"}}, {"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.name"}}]}}]}}),
+                json!({
+                    "projected": {
+                        "sources": [
+                            {"secret": {"name": "s"}},
+                            {
+                                "downwardAPI": {
+                                    "items": [{
+                                        "path": "a",
+                                        "fieldRef": {"fieldPath": "metadata.name"},
+                                    }],
+                                },
+                            }
+                        ],
+                    },
+                }),
                 "a=p:644 b=2:644",
             ),
             (
-                json!({"downwardAPI": {"items": [{"path": "l", "fieldRef": {"fieldPath": "metadata.labels"}}]}}),
+                json!({
+                    "downwardAPI": {
+                        "items": [{"path": "l", "fieldRef": {"fieldPath": "metadata.labels"}}],
+                    },
+                }),
                 "l=a=\"say \\\"1\\\"\"\nb=\"2\":644",
             ),
             (
-                json!({"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.annotations"}}]}}),
+                json!({
+                    "downwardAPI": {
+                        "items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.annotations"}}],
+                    },
+                }),
                 "a=note=\"it's\\tnai\u{308}f\\\\\\x1b\\n\":644",
             ),
             (
-                json!({"downwardAPI": {"items": [{"path": "d/cpu", "mode": 0o600, "resourceFieldRef": {"containerName": "c", "resource": "limits.cpu"}}]}}),
+                json!({
+                    "downwardAPI": {
+                        "items": [{
+                            "path": "d/cpu",
+                            "mode": 0o600,
+                            "resourceFieldRef": {"containerName": "c", "resource": "limits.cpu"},
+                        }],
+                    },
+                }),
                 "d/cpu=2:600",
             ),
             (
-                json!({"downwardAPI": {"items": [
-                    {"path": "x", "fieldRef": {"fieldPath": "metadata.labels"}}, {"path": "./x", "fieldRef": {"fieldPath": "metadata.name"}}]}}),
+                json!({
+                    "downwardAPI": {
+                        "items": [
+                            {"path": "x", "fieldRef": {"fieldPath": "metadata.labels"}},
+                            {"path": "./x", "fieldRef": {"fieldPath": "metadata.name"}}
+                        ],
+                    },
+                }),
                 "x=p:644",
             ),
             (json!({"downwardAPI": {}}), ""),
@@ -241,9 +403,22 @@ mod tests {
         }
         let invalid = [
             (json!({"projected": {"sources": [{"configMap": {"name": "none"}}]}}), "not found"),
-            (json!({"projected": {"sources": [{"serviceAccountToken": {"path": "other"}}]}}), "no token"),
-            (json!({"projected": {"sources": [{"clusterTrustBundle": {"path": "x"}}]}}), "not supported"),
-            (json!({"downwardAPI": {"items": [{"path": "../x", "fieldRef": {"fieldPath": "metadata.name"}}]}}), "outside"),
+            (
+                json!({"projected": {"sources": [{"serviceAccountToken": {"path": "other"}}]}}),
+                "no token",
+            ),
+            (
+                json!({"projected": {"sources": [{"clusterTrustBundle": {"path": "x"}}]}}),
+                "not supported",
+            ),
+            (
+                json!({
+                    "downwardAPI": {
+                        "items": [{"path": "../x", "fieldRef": {"fieldPath": "metadata.name"}}],
+                    },
+                }),
+                "outside",
+            ),
         ];
         for (volume, part) in invalid {
             assert!(run(volume).unwrap_err().0.contains(part), "{part}");

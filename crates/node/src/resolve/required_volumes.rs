@@ -16,15 +16,24 @@ pub fn required_volumes(spec: &PodSpec) -> Vec<Vec<&Volume>> {
     if all_containers(spec).nth(1).is_none() {
         return Vec::new();
     }
-    let mounted: Vec<BTreeSet<&str>> =
-        all_containers(spec).map(|container| container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect()).collect();
+    let mounted: Vec<BTreeSet<&str>> = all_containers(spec)
+        .map(|container| {
+            container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect()
+        })
+        .collect();
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for name in mounted.iter().flatten().copied() {
         *counts.entry(name).or_default() += 1;
     }
-    let is_partly_mounted = |name: &str| counts.get(name).is_some_and(|count| *count < mounted.len());
-    let volumes = spec.volumes.iter().flatten().filter(|volume| volume.empty_dir.is_none() && is_partly_mounted(&volume.name));
-    let mut remaining: BTreeMap<&str, &Volume> = volumes.map(|volume| (volume.name.as_str(), volume)).collect();
+    let is_partly_mounted =
+        |name: &str| counts.get(name).is_some_and(|count| *count < mounted.len());
+    let volumes = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter(|volume| volume.empty_dir.is_none() && is_partly_mounted(&volume.name));
+    let mut remaining: BTreeMap<&str, &Volume> =
+        volumes.map(|volume| (volume.name.as_str(), volume)).collect();
     let mut groups = Vec::new();
     for names in &mounted {
         let group: Vec<&Volume> = names.iter().filter_map(|name| remaining.remove(name)).collect();
@@ -53,10 +62,15 @@ mod tests {
         ];
         for (init, others, expected) in cases {
             let container = |names: &&str| -> Value {
-                let mounts: Vec<Value> = names.split_whitespace().map(|name| json!({"name": name, "mountPath": name})).collect();
+                let mounts: Vec<Value> = names
+                    .split_whitespace()
+                    .map(|name| json!({"name": name, "mountPath": name}))
+                    .collect();
                 json!({"name": "x", "volumeMounts": mounts})
             };
-            let mut volumes: Vec<Value> = ["a", "b", "c", "unused"].map(|name| json!({"name": name, "configMap": {"name": name}})).into();
+            let mut volumes: Vec<Value> = ["a", "b", "c", "unused"]
+                .map(|name| json!({"name": name, "configMap": {"name": name}}))
+                .into();
             volumes.push(json!({"name": "empty", "emptyDir": {}}));
             let spec: PodSpec = piecework_codec::from_value(json!({
                 "initContainers": init.iter().map(container).collect::<Vec<_>>(),
@@ -66,7 +80,13 @@ mod tests {
             .unwrap();
             let actual: Vec<String> = required_volumes(&spec)
                 .into_iter()
-                .map(|volumes| volumes.into_iter().map(|volume| volume.name.as_str()).collect::<Vec<_>>().join(" "))
+                .map(|volumes| {
+                    volumes
+                        .into_iter()
+                        .map(|volume| volume.name.as_str())
+                        .collect::<Vec<_>>()
+                        .join(" ")
+                })
                 .collect();
             assert_eq!(actual, expected, "{init:?} {others:?}");
         }

@@ -4,9 +4,13 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_runtime::SandboxSpec;
 
 use super::dns;
-use crate::network::{ClusterDns, DOMAIN};
-use crate::pod::resources;
-use crate::pod::spec::{self, Policy};
+use crate::{
+    network::{ClusterDns, DOMAIN},
+    pod::{
+        resources,
+        spec::{self, Policy},
+    },
+};
 
 /// Builds the spec for the Pod's namespaces, network and parent cgroup. `host_resolv_conf` is the
 /// host's file without unreachable servers, and is used only if `dns::needs_host`.
@@ -14,7 +18,11 @@ use crate::pod::spec::{self, Policy};
 /// # Errors
 ///
 /// Fails if the Pod has no spec or its FQDN is too long.
-pub fn sandbox_spec(pod: &Pod, cluster: Option<&ClusterDns>, host_resolv_conf: &str) -> Result<SandboxSpec, String> {
+pub fn sandbox_spec(
+    pod: &Pod,
+    cluster: Option<&ClusterDns>,
+    host_resolv_conf: &str,
+) -> Result<SandboxSpec, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let context = spec.security_context.as_ref();
     let names = dns::pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
@@ -30,8 +38,10 @@ pub fn sandbox_spec(pod: &Pod, cluster: Option<&ClusterDns>, host_resolv_conf: &
         resources: resources::pod_resources(spec),
         host_pid: spec.host_pid == Some(true),
         host_ipc: spec.host_ipc == Some(true),
-        privileged: spec::all_containers(spec)
-            .any(|container| container.security_context.as_ref().and_then(|security| security.privileged) == Some(true)),
+        privileged: spec::all_containers(spec).any(|container| {
+            container.security_context.as_ref().and_then(|security| security.privileged)
+                == Some(true)
+        }),
         share_processes: spec.share_process_namespace == Some(true),
         share_memory: shares_memory(spec),
         sysctls: context
@@ -75,9 +85,18 @@ mod tests {
         ];
         for (policy, rules, init, expected) in cases {
             let containers = json!([{"name": "a", "restartPolicyRules": rules}]);
-            let pod =
-                piecework_codec::from_value(json!({"spec": {"restartPolicy": policy, "containers": containers, "initContainers": init}}));
-            assert_eq!(sandbox_spec(&pod.unwrap(), None, "").unwrap().share_memory, expected, "{policy} {containers} {init}");
+            let pod = piecework_codec::from_value(json!({
+                "spec": {
+                    "restartPolicy": policy,
+                    "containers": containers,
+                    "initContainers": init,
+                },
+            }));
+            assert_eq!(
+                sandbox_spec(&pod.unwrap(), None, "").unwrap().share_memory,
+                expected,
+                "{policy} {containers} {init}"
+            );
         }
     }
 }

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{Container, FileKeySelector, Node, PersistentVolume, PodSpec, Volume};
+use k8s_openapi::api::core::v1::{
+    Container, FileKeySelector, Node, PersistentVolume, PodSpec, Volume,
+};
 
 /// Names of the objects to fetch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,7 +42,11 @@ pub struct FileKey {
 
 impl From<&FileKeySelector> for FileKey {
     fn from(selector: &FileKeySelector) -> Self {
-        FileKey { volume: selector.volume_name.clone(), path: selector.path.clone(), key: selector.key.clone() }
+        FileKey {
+            volume: selector.volume_name.clone(),
+            path: selector.path.clone(),
+            key: selector.key.clone(),
+        }
     }
 }
 
@@ -66,7 +72,8 @@ impl SourceRefs {
     pub fn add_volume(&mut self, volume: &Volume) {
         self.config_maps.extend(volume.config_map.iter().map(|source| source.name.clone()));
         self.secrets.extend(volume.secret.iter().filter_map(|source| source.secret_name.clone()));
-        self.claims.extend(volume.persistent_volume_claim.iter().map(|source| source.claim_name.clone()));
+        self.claims
+            .extend(volume.persistent_volume_claim.iter().map(|source| source.claim_name.clone()));
         self.ephemeral_claims.extend(volume.ephemeral.iter().map(|_| volume.name.clone()));
         for part in volume.projected.iter().flat_map(|source| source.sources.iter().flatten()) {
             self.config_maps.extend(part.config_map.iter().map(|source| source.name.clone()));
@@ -85,15 +92,21 @@ impl SourceRefs {
 pub fn collect_refs(spec: &PodSpec, container: &Container) -> SourceRefs {
     let mut refs = SourceRefs::default();
     for source in container.env_from.iter().flatten() {
-        refs.config_maps.extend(source.config_map_ref.iter().map(|reference| reference.name.clone()));
+        refs.config_maps
+            .extend(source.config_map_ref.iter().map(|reference| reference.name.clone()));
         refs.secrets.extend(source.secret_ref.iter().map(|reference| reference.name.clone()));
     }
-    for source in container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()) {
-        refs.config_maps.extend(source.config_map_key_ref.iter().map(|reference| reference.name.clone()));
+    for source in container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref())
+    {
+        refs.config_maps
+            .extend(source.config_map_key_ref.iter().map(|reference| reference.name.clone()));
         refs.secrets.extend(source.secret_key_ref.iter().map(|reference| reference.name.clone()));
     }
-    let mounted: BTreeSet<&str> = container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect();
-    for volume in spec.volumes.iter().flatten().filter(|volume| mounted.contains(volume.name.as_str())) {
+    let mounted: BTreeSet<&str> =
+        container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect();
+    for volume in
+        spec.volumes.iter().flatten().filter(|volume| mounted.contains(volume.name.as_str()))
+    {
         refs.add_volume(volume);
     }
     refs

@@ -9,7 +9,8 @@ use piecework_api::supported;
 pub fn unsupported_field(pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     // A volume source that is newer than these API types is dropped during decoding.
-    let unknown = |volume: &Volume| *volume == Volume { name: volume.name.clone(), ..Volume::default() };
+    let unknown =
+        |volume: &Volume| *volume == Volume { name: volume.name.clone(), ..Volume::default() };
     if let Some(index) = spec.volumes.iter().flatten().position(unknown) {
         return Some(format!("spec.volumes[{index}]"));
     }
@@ -30,11 +31,29 @@ mod tests {
             (json!({"containers": [{"name": "a"}], "hostPID": true}), None),
             (json!({"containers": [{"name": "a"}], "hostUsers": false}), Some("spec.hostUsers")),
             (
-                json!({"containers": [{"name": "a"}], "initContainers": [{"name": "i"}, {"name": "j", "volumeDevices": [{"name": "d", "devicePath": "/d"}]}]}),
+                json!({
+                    "containers": [{"name": "a"}],
+                    "initContainers": [
+                        {"name": "i"},
+                        {"name": "j", "volumeDevices": [{"name": "d", "devicePath": "/d"}]}
+                    ],
+                }),
                 Some("spec.initContainers[1].volumeDevices"),
             ),
-            (json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {}}, {"name": "w", "hostPath": {"path": "/"}}]}), None),
-            (json!({"containers": [], "volumes": [{"name": "v", "ofTheFuture": {}}]}), Some("spec.volumes[0]")),
+            (
+                json!({
+                    "containers": [],
+                    "volumes": [
+                        {"name": "v", "emptyDir": {}},
+                        {"name": "w", "hostPath": {"path": "/"}}
+                    ],
+                }),
+                None,
+            ),
+            (
+                json!({"containers": [], "volumes": [{"name": "v", "ofTheFuture": {}}]}),
+                Some("spec.volumes[0]"),
+            ),
         ];
         for (spec, expected) in cases {
             let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();

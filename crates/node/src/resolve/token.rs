@@ -21,7 +21,8 @@ struct Claims {
 /// Returns the renewal time, or `None` if the token is unparsable or issued in the future and must
 /// be replaced now.
 pub fn renewal_time(token: &[u8], now: Timestamp) -> Option<Timestamp> {
-    let (issued, age) = parse_times(token).filter(|(issued, _)| issued.duration_since(now) <= MAX_CLOCK_SKEW)?;
+    let (issued, age) =
+        parse_times(token).filter(|(issued, _)| issued.duration_since(now) <= MAX_CLOCK_SKEW)?;
     issued.checked_add(age).ok()
 }
 
@@ -41,7 +42,8 @@ fn parse_times(token: &[u8]) -> Option<(Timestamp, SignedDuration)> {
     let claims = text.split('.').nth(1)?;
     let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
     let lifetime = claims.exp.checked_sub(claims.iat).filter(|lifetime| *lifetime > 0)?;
-    let age = SignedDuration::from_secs(lifetime.checked_mul(TOKEN_RENEWAL_PERCENT)? / 100).min(TOKEN_MAX_AGE);
+    let age = SignedDuration::from_secs(lifetime.checked_mul(TOKEN_RENEWAL_PERCENT)? / 100)
+        .min(TOKEN_MAX_AGE);
     Some((Timestamp::from_second(claims.iat).ok()?, age))
 }
 
@@ -63,7 +65,12 @@ mod tests {
             (String::new(), None),
         ];
         for (token, expected) in cases {
-            assert_eq!(renewal_time(token.as_bytes(), Timestamp::from_second(1000).unwrap()).map(Timestamp::as_second), expected, "{token}");
+            assert_eq!(
+                renewal_time(token.as_bytes(), Timestamp::from_second(1000).unwrap())
+                    .map(Timestamp::as_second),
+                expected,
+                "{token}"
+            );
         }
     }
 
@@ -72,7 +79,11 @@ mod tests {
         let token = format!("h.{}.s", URL_SAFE_NO_PAD.encode(r#"{"iat": 1000, "exp": 2000}"#));
         for (now, due) in [(-9000, -8200), (1000, 1800), (1799, 1800), (1800, 2600), (9000, 9800)] {
             let now = Timestamp::from_second(now).unwrap();
-            assert_eq!(renewal_time_since(token.as_bytes(), now).map(Timestamp::as_second), Some(due), "{now}");
+            assert_eq!(
+                renewal_time_since(token.as_bytes(), now).map(Timestamp::as_second),
+                Some(due),
+                "{now}"
+            );
         }
     }
 }

@@ -1,20 +1,23 @@
 //! Plans the host directories and mounts for a Pod's volumes. File paths are validated to stay
 //! inside their volume.
 
-use std::cell::Cell;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path, PathBuf};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    path::{Component, Path, PathBuf},
+};
 
-use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, KeyToPath, PodSpec, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{
+    Container, EmptyDirVolumeSource, KeyToPath, PodSpec, Volume, VolumeMount,
+};
 use piecework_api::quantity::Quantity;
 use piecework_runtime::Mount;
 
-use super::projected::{VolumeInputs, downward_api, projected};
-use super::{ConfigError, ResolveError};
-use super::{claims, expand};
-use crate::limits::MAX_CONTAINER_FILES_BYTES;
-use crate::pod::resources;
+use super::{
+    ConfigError, ResolveError, claims, expand,
+    projected::{VolumeInputs, downward_api, projected},
+};
+use crate::{limits::MAX_CONTAINER_FILES_BYTES, pod::resources};
 
 /// Mode of files of a ConfigMap or Secret when none is given.
 pub(super) const DEFAULT_FILE_MODE: i32 = 0o644;
@@ -64,7 +67,10 @@ impl SizeBudget {
         let total = self.0.get().saturating_add(content.len()).saturating_add(FILE_OVERHEAD_BYTES);
         self.0.set(total);
         if total > MAX_CONTAINER_FILES_BYTES {
-            return Err(ConfigError(format!("the container's volumes contain files of more than {MAX_CONTAINER_FILES_BYTES} bytes in total")));
+            return Err(ConfigError(format!(
+                "the container's volumes contain files of more than {MAX_CONTAINER_FILES_BYTES} \
+                 bytes in total"
+            )));
         }
         Ok(())
     }
@@ -105,7 +111,10 @@ pub struct Plan {
 
 /// Returns the Pod's `fsGroup`.
 pub fn fs_group(spec: &PodSpec) -> Option<u32> {
-    spec.security_context.as_ref().and_then(|context| context.fs_group).and_then(|group| u32::try_from(group).ok())
+    spec.security_context
+        .as_ref()
+        .and_then(|context| context.fs_group)
+        .and_then(|group| u32::try_from(group).ok())
 }
 
 /// The host directories of a Pod's volumes.
@@ -138,11 +147,23 @@ pub fn plan(
         let volume = match volumes.entry(&mount.name) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name).ok_or_else(|| {
-                    ConfigError(format!("cannot find volume {:?} to mount into container {:?}", mount.name, container.name))
-                })?;
-                let ResolvedVolume { name, preparation, source, read_only } = prepare(spec, volume, inputs, dirs)?;
-                let pod_private = matches!(preparation, Preparation::EmptyDir { .. } | Preparation::Files { .. } | Preparation::Kept);
+                let volume = spec
+                    .volumes
+                    .iter()
+                    .flatten()
+                    .find(|volume| volume.name == mount.name)
+                    .ok_or_else(|| {
+                        ConfigError(format!(
+                            "cannot find volume {:?} to mount into container {:?}",
+                            mount.name, container.name
+                        ))
+                    })?;
+                let ResolvedVolume { name, preparation, source, read_only } =
+                    prepare(spec, volume, inputs, dirs)?;
+                let pod_private = matches!(
+                    preparation,
+                    Preparation::EmptyDir { .. } | Preparation::Files { .. } | Preparation::Kept
+                );
                 plan.preparations.push((name, preparation));
                 entry.insert(Mount { source, pod_private, read_only, ..Mount::default() })
             }
@@ -162,7 +183,12 @@ pub fn plan(
 /// # Errors
 ///
 /// Fails if a volume's source is missing or invalid.
-pub fn preparations(spec: &PodSpec, volumes: &[&Volume], inputs: &VolumeInputs<'_>, dirs: &VolumeDirs) -> Result<Vec<(String, Preparation)>, ResolveError> {
+pub fn preparations(
+    spec: &PodSpec,
+    volumes: &[&Volume],
+    inputs: &VolumeInputs<'_>,
+    dirs: &VolumeDirs,
+) -> Result<Vec<(String, Preparation)>, ResolveError> {
     let mut preparations = Vec::new();
     for volume in volumes {
         let ResolvedVolume { name, preparation, .. } = prepare(spec, volume, inputs, dirs)?;
@@ -183,12 +209,16 @@ pub(super) fn absolute(path: &str) -> String {
 }
 
 /// Resolves `subPath` or `subPathExpr`. `None` means the whole volume.
-fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<Option<String>, ConfigError> {
+fn sub_path(
+    mount: &VolumeMount,
+    variables: &BTreeMap<String, String>,
+) -> Result<Option<String>, ConfigError> {
     let expression = mount.sub_path_expr.as_deref().filter(|text| !text.is_empty());
     let path = match expression {
         Some(expression) => {
             // An empty value would mount the whole volume where a part was meant.
-            let missing: Vec<String> = expand::unset_references(expression, variables).into_iter().collect();
+            let missing: Vec<String> =
+                expand::unset_references(expression, variables).into_iter().collect();
             if !missing.is_empty() {
                 return Err(ConfigError(format!("missing value for {}", missing.join(", "))));
             }
@@ -200,42 +230,68 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
         return Ok(None);
     }
     if path.len() > MAX_SUB_PATH_BYTES {
-        return Err(ConfigError(format!("the subPath mounted at {} has more than {MAX_SUB_PATH_BYTES} bytes", mount.mount_path)));
+        return Err(ConfigError(format!(
+            "the subPath mounted at {} has more than {MAX_SUB_PATH_BYTES} bytes",
+            mount.mount_path
+        )));
     }
     if path.starts_with('/') {
         return Err(ConfigError(format!("error SubPath `{path}` must not be an absolute path")));
     }
     if Path::new(&path).components().any(|component| component == Component::ParentDir) {
-        return Err(ConfigError(format!("unable to provision SubPath `{path}`: must not contain '..'")));
+        return Err(ConfigError(format!(
+            "unable to provision SubPath `{path}`: must not contain '..'"
+        )));
     }
     Ok(Some(path))
 }
 
-fn prepare(spec: &PodSpec, volume: &Volume, inputs: &VolumeInputs<'_>, dirs: &VolumeDirs) -> Result<ResolvedVolume, ResolveError> {
+fn prepare(
+    spec: &PodSpec,
+    volume: &Volume,
+    inputs: &VolumeInputs<'_>,
+    dirs: &VolumeDirs,
+) -> Result<ResolvedVolume, ResolveError> {
     if let Some(claim) = piecework_api::volume_binding::claim_name(inputs.pod, volume) {
         return claims::prepare(spec, volume, &claim, inputs);
     }
     let inline = prepare_inline(spec, volume, inputs, dirs);
-    let (preparation, source, read_only) = inline.map_err(|error| ResolveError::set_up(&volume.name, error.0))?;
+    let (preparation, source, read_only) =
+        inline.map_err(|error| ResolveError::set_up(&volume.name, error.0))?;
     Ok(ResolvedVolume { name: volume.name.clone(), preparation, source, read_only })
 }
 
 /// Plans a volume that is defined inline in the Pod.
-fn prepare_inline(spec: &PodSpec, volume: &Volume, inputs: &VolumeInputs<'_>, dirs: &VolumeDirs) -> Result<(Preparation, PathBuf, bool), ConfigError> {
+fn prepare_inline(
+    spec: &PodSpec,
+    volume: &Volume,
+    inputs: &VolumeInputs<'_>,
+    dirs: &VolumeDirs,
+) -> Result<(Preparation, PathBuf, bool), ConfigError> {
     let group = fs_group(spec);
     if let Some(source) = &volume.empty_dir {
         let volume_dir = dirs.volumes.join(&volume.name);
         let preparation = Preparation::EmptyDir {
             path: volume_dir.clone(),
             group,
-            mode: source.mode.and_then(|mode| u32::try_from(mode).ok()).map_or(EMPTY_DIR_MODE, |mode| mode & 0o7777),
+            mode: source
+                .mode
+                .and_then(|mode| u32::try_from(mode).ok())
+                .map_or(EMPTY_DIR_MODE, |mode| mode & 0o7777),
             memory: memory_bytes(spec, source, inputs.facts.memory_bytes),
         };
         return Ok((preparation, volume_dir, false));
     }
     if let Some(source) = &volume.host_path {
         let path = PathBuf::from(&source.path);
-        return Ok((Preparation::HostPath { path: path.clone(), kind: host_path_kind(source.type_.as_deref())? }, path, false));
+        return Ok((
+            Preparation::HostPath {
+                path: path.clone(),
+                kind: host_path_kind(source.type_.as_deref())?,
+            },
+            path,
+            false,
+        ));
     }
     let volume_dir = dirs.files.join(&volume.name);
     let preparation = match api_files(volume, inputs) {
@@ -251,10 +307,18 @@ fn prepare_inline(spec: &PodSpec, volume: &Volume, inputs: &VolumeInputs<'_>, di
 /// limit and the host's memory. `None` if it is on disk.
 fn memory_bytes(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory: i64) -> Option<u64> {
     source.medium.as_deref().filter(|medium| *medium == "Memory")?;
-    let size_limit = source.size_limit.as_ref().and_then(|limit| Quantity::parse(&limit.0).ok()).map(|limit| limit.value());
+    let size_limit = source
+        .size_limit
+        .as_ref()
+        .and_then(|limit| Quantity::parse(&limit.0).ok())
+        .map(|limit| limit.value());
     let pod_limit = resources::pod_resources(spec).memory_limit_bytes;
     // A size of 0 would mean no limit to the kernel.
-    let size = [size_limit, pod_limit].into_iter().flatten().filter(|bytes| *bytes > 0).fold(host_memory.max(1), i64::min);
+    let size = [size_limit, pod_limit]
+        .into_iter()
+        .flatten()
+        .filter(|bytes| *bytes > 0)
+        .fold(host_memory.max(1), i64::min);
     u64::try_from(size).ok()
 }
 
@@ -266,7 +330,14 @@ fn memory_bytes(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory: i64)
 pub fn api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
     let sources = inputs.sources;
     let (kind, name, data, items, mode, optional) = if let Some(source) = &volume.config_map {
-        ("configmap", source.name.clone(), &sources.config_maps, &source.items, source.default_mode, source.optional)
+        (
+            "configmap",
+            source.name.clone(),
+            &sources.config_maps,
+            &source.items,
+            source.default_mode,
+            source.optional,
+        )
     } else if let Some(source) = &volume.secret {
         let name = source.secret_name.clone().unwrap_or_default();
         ("secret", name, &sources.secrets, &source.items, source.default_mode, source.optional)
@@ -275,11 +346,21 @@ pub fn api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<File>
     } else if let Some(source) = &volume.downward_api {
         return downward_api(source, inputs);
     } else {
-        return Err(ConfigError(format!("volume {:?} has a type that is not supported", volume.name)));
+        return Err(ConfigError(format!(
+            "volume {:?} has a type that is not supported",
+            volume.name
+        )));
     };
     let optional = optional == Some(true);
     match data.get(&name) {
-        Some(data) => files(kind, data, items.as_deref(), mode.unwrap_or(DEFAULT_FILE_MODE), optional, &inputs.budget),
+        Some(data) => files(
+            kind,
+            data,
+            items.as_deref(),
+            mode.unwrap_or(DEFAULT_FILE_MODE),
+            optional,
+            &inputs.budget,
+        ),
         None if optional => Ok(Vec::new()),
         None => Err(ConfigError(format!("{kind} {name:?} not found"))),
     }
@@ -300,7 +381,12 @@ pub(super) fn files(
 ) -> Result<Vec<File>, ConfigError> {
     let file = |path: &str, content: &Vec<u8>, mode: i32| -> Result<File, ConfigError> {
         budget.add(content)?;
-        Ok(File { path: relative_path(path)?, content: content.clone(), mode: mode_bits(mode), owner: None })
+        Ok(File {
+            path: relative_path(path)?,
+            content: content.clone(),
+            mode: mode_bits(mode),
+            owner: None,
+        })
     };
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return data.iter().map(|(key, content)| file(key, content, default_mode)).collect();
@@ -308,10 +394,22 @@ pub(super) fn files(
     let mut files = Vec::new();
     for item in items {
         match data.get(&item.key) {
-            Some(content) => files.push(file(&item.path, content, item.mode.unwrap_or(default_mode))?),
+            Some(content) => {
+                files.push(file(&item.path, content, item.mode.unwrap_or(default_mode))?)
+            }
             None if optional => {}
-            None if kind == "secret" => return Err(ConfigError(format!("references non-existent secret key: {}", item.key))),
-            None => return Err(ConfigError(format!("configmap references non-existent config key: {}", item.key))),
+            None if kind == "secret" => {
+                return Err(ConfigError(format!(
+                    "references non-existent secret key: {}",
+                    item.key
+                )));
+            }
+            None => {
+                return Err(ConfigError(format!(
+                    "configmap references non-existent config key: {}",
+                    item.key
+                )));
+            }
         }
     }
     Ok(dedup_by_path(files))
@@ -319,13 +417,17 @@ pub(super) fn files(
 
 /// Deduplicates files by path. The last one wins.
 pub(super) fn dedup_by_path(files: Vec<File>) -> Vec<File> {
-    let by_path: BTreeMap<PathBuf, File> = files.into_iter().map(|file| (file.path.clone(), file)).collect();
+    let by_path: BTreeMap<PathBuf, File> =
+        files.into_iter().map(|file| (file.path.clone(), file)).collect();
     by_path.into_values().collect()
 }
 
 /// Checks that `path` is relative and has no `..`, and removes `.` components.
 pub(super) fn relative_path(path: &str) -> Result<PathBuf, ConfigError> {
-    let path: PathBuf = std::path::Path::new(path).components().filter(|component| *component != Component::CurDir).collect();
+    let path: PathBuf = std::path::Path::new(path)
+        .components()
+        .filter(|component| *component != Component::CurDir)
+        .collect();
     let plain = path.components().all(|component| matches!(component, Component::Normal(_)));
     if plain && path.components().next().is_some() {
         Ok(path)
@@ -368,17 +470,24 @@ mod tests {
     fn run_at(path: &str, volume: Value) -> Result<Plan, ResolveError> {
         let mut volume = volume;
         volume["name"] = json!("v");
-        let spec: PodSpec = piecework_codec::from_value(
-            json!({"containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": path}]}], "volumes": [volume]}),
-        )
+        let spec: PodSpec = piecework_codec::from_value(json!({
+            "containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": path}]}],
+            "volumes": [volume],
+        }))
         .unwrap();
-        let data: BTreeMap<String, Vec<u8>> = [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
+        let data: BTreeMap<String, Vec<u8>> =
+            [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
         let sources = Sources {
             config_maps: [("cm".to_owned(), data.clone())].into(),
             secrets: [("s".to_owned(), data)].into(),
             ..Sources::default()
         };
-        let inputs = VolumeInputs { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &sources, budget: SizeBudget::default() };
+        let inputs = VolumeInputs {
+            pod: &Pod::default(),
+            facts: &NodeFacts::default(),
+            sources: &sources,
+            budget: SizeBudget::default(),
+        };
         plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new())
     }
 
@@ -386,7 +495,14 @@ mod tests {
         match &plan.preparations[0].1 {
             Preparation::Files { files, .. } => files
                 .iter()
-                .map(|file| format!("{}={}:{:o}", file.path.display(), String::from_utf8_lossy(&file.content), file.mode))
+                .map(|file| {
+                    format!(
+                        "{}={}:{:o}",
+                        file.path.display(),
+                        String::from_utf8_lossy(&file.content),
+                        file.mode
+                    )
+                })
                 .collect::<Vec<_>>()
                 .join(" "),
             other => format!("{other:?}"),
@@ -398,9 +514,26 @@ mod tests {
         let cases = [
             (json!({"configMap": {"name": "cm"}}), "a=1:644 b=2:644"),
             (json!({"secret": {"secretName": "s", "defaultMode": 256}}), "a=1:400 b=2:400"),
-            (json!({"configMap": {"name": "cm", "items": [{"key": "b", "path": "x/y", "mode": 448}]}}), "x/y=2:700"),
+            (
+                json!({
+                    "configMap": {
+                        "name": "cm",
+                        "items": [{"key": "b", "path": "x/y", "mode": 448}],
+                    },
+                }),
+                "x/y=2:700",
+            ),
             (json!({"configMap": {"name": "no", "optional": true}}), ""),
-            (json!({"configMap": {"name": "cm", "optional": true, "items": [{"key": "no", "path": "x"}]}}), ""),
+            (
+                json!({
+                    "configMap": {
+                        "name": "cm",
+                        "optional": true,
+                        "items": [{"key": "no", "path": "x"}],
+                    },
+                }),
+                "",
+            ),
         ];
         for (volume, expected) in cases {
             assert_eq!(describe_files(run(volume.clone()).unwrap()), expected, "{volume}");
@@ -411,8 +544,14 @@ mod tests {
                 json!({"configMap": {"name": "cm", "items": [{"key": "no", "path": "x"}]}}),
                 "configmap references non-existent config key: no",
             ),
-            (json!({"configMap": {"name": "cm", "items": [{"key": "a", "path": "../x"}]}}), "outside"),
-            (json!({"configMap": {"name": "cm", "items": [{"key": "a", "path": "/x"}]}}), "outside"),
+            (
+                json!({"configMap": {"name": "cm", "items": [{"key": "a", "path": "../x"}]}}),
+                "outside",
+            ),
+            (
+                json!({"configMap": {"name": "cm", "items": [{"key": "a", "path": "/x"}]}}),
+                "outside",
+            ),
             (json!({"nfs": {"server": "x", "path": "/"}}), "not supported"),
             (json!({"hostPath": {"path": "/x", "type": "Odd"}}), "not known"),
         ];
@@ -423,8 +562,18 @@ mod tests {
 
     #[test]
     fn paths_of_items_are_cleaned() {
-        for (path, expected) in [("./a", Some("a")), ("a/./b/", Some("a/b")), (".", None), ("./../a", None), ("/a", None)] {
-            assert_eq!(relative_path(path).ok().as_ref().and_then(|path| path.to_str()), expected, "{path}");
+        for (path, expected) in [
+            ("./a", Some("a")),
+            ("a/./b/", Some("a/b")),
+            (".", None),
+            ("./../a", None),
+            ("/a", None),
+        ] {
+            assert_eq!(
+                relative_path(path).ok().as_ref().and_then(|path| path.to_str()),
+                expected,
+                "{path}"
+            );
         }
     }
 
@@ -435,14 +584,22 @@ mod tests {
             "volumes": [{"name": "v", "configMap": {"name": "gone"}}],
         }))
         .unwrap();
-        let inputs = VolumeInputs { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &Sources::default(), budget: SizeBudget::default() };
+        let inputs = VolumeInputs {
+            pod: &Pod::default(),
+            facts: &NodeFacts::default(),
+            sources: &Sources::default(),
+            budget: SizeBudget::default(),
+        };
         let with = |written: &str| {
             let dirs = VolumeDirs { written: [written.to_owned()].into(), ..dirs() };
             plan(&spec, &spec.containers[0], &inputs, &dirs, &BTreeMap::new())
         };
         let kept = with("v").unwrap();
         assert_eq!(kept.preparations, [("v".to_owned(), Preparation::Kept)]);
-        assert_eq!((kept.mounts[0].source.clone(), kept.mounts[0].read_only), (PathBuf::from("/files/v"), true));
+        assert_eq!(
+            (kept.mounts[0].source.clone(), kept.mounts[0].read_only),
+            (PathBuf::from("/files/v"), true)
+        );
         assert!(with("other").unwrap_err().to_string().contains("configmap \"gone\" not found"));
     }
 
@@ -451,18 +608,44 @@ mod tests {
         let secret: BTreeMap<String, Vec<u8>> = [("a".to_owned(), vec![0; 1 << 20])].into();
         let sources = Sources { secrets: [("s".to_owned(), secret)].into(), ..Sources::default() };
         // (volumes, mounts per volume, expected preparations)
-        for (volumes, mounts, expected) in [(1, 1100, Some(1)), (100, 2, Some(100)), (1100, 1, None)] {
-            let named = |number: usize| json!({"name": format!("v{number}"), "secret": {"secretName": "s"}});
-            let mount = |number: usize| json!({"name": format!("v{}", number % volumes), "mountPath": format!("/m{number}")});
+        for (volumes, mounts, expected) in
+            [(1, 1100, Some(1)), (100, 2, Some(100)), (1100, 1, None)]
+        {
+            let named = |number: usize| {
+                json!({
+                    "name": format!("v{number}"),
+                    "secret": {"secretName": "s"},
+                })
+            };
+            let mount = |number: usize| {
+                json!({
+                    "name": format!("v{}", number % volumes),
+                    "mountPath": format!("/m{number}"),
+                })
+            };
             let spec: PodSpec = piecework_codec::from_value(json!({
-                "containers": [{"name": "a", "volumeMounts": (0..volumes * mounts).map(mount).collect::<Vec<_>>()}],
+                "containers": [{
+                    "name": "a",
+                    "volumeMounts": (0..volumes * mounts).map(mount).collect::<Vec<_>>(),
+                }],
                 "volumes": (0..volumes).map(named).collect::<Vec<_>>(),
             }))
             .unwrap();
-            let inputs = VolumeInputs { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &sources, budget: SizeBudget::default() };
+            let inputs = VolumeInputs {
+                pod: &Pod::default(),
+                facts: &NodeFacts::default(),
+                sources: &sources,
+                budget: SizeBudget::default(),
+            };
             match (plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new()), expected) {
-                (Ok(plan), Some(expected)) => assert_eq!((plan.preparations.len(), plan.mounts.len()), (expected, volumes * mounts)),
-                (Err(error), None) => assert!(error.to_string().contains("files of more than 134217728 bytes"), "{error}"),
+                (Ok(plan), Some(expected)) => assert_eq!(
+                    (plan.preparations.len(), plan.mounts.len()),
+                    (expected, volumes * mounts)
+                ),
+                (Err(error), None) => assert!(
+                    error.to_string().contains("files of more than 134217728 bytes"),
+                    "{error}"
+                ),
                 (plan, _) => panic!("{volumes} volumes: {:?}", plan.map(|plan| plan.mounts.len())),
             }
         }
@@ -471,11 +654,26 @@ mod tests {
     #[test]
     fn mounts() {
         let empty = run(json!({"emptyDir": {}})).unwrap();
-        assert_eq!(empty.mounts, [Mount { source: "/vol/v".into(), pod_private: true, target: "/m".into(), ..Mount::default() }]);
-        assert_eq!(run_at("m", json!({"emptyDir": {}})).unwrap().mounts, empty.mounts, "a relative path begins at the root");
+        assert_eq!(
+            empty.mounts,
+            [Mount {
+                source: "/vol/v".into(),
+                pod_private: true,
+                target: "/m".into(),
+                ..Mount::default()
+            }]
+        );
+        assert_eq!(
+            run_at("m", json!({"emptyDir": {}})).unwrap().mounts,
+            empty.mounts,
+            "a relative path begins at the root"
+        );
         let host = run(json!({"hostPath": {"path": "/x", "type": "File"}})).unwrap();
         assert_eq!(host.mounts[0].source, PathBuf::from("/x"));
-        assert!(run(json!({"configMap": {"name": "cm"}})).unwrap().mounts[0].read_only, "ConfigMap volumes are read-only");
+        assert!(
+            run(json!({"configMap": {"name": "cm"}})).unwrap().mounts[0].read_only,
+            "ConfigMap volumes are read-only"
+        );
     }
 
     #[test]
@@ -487,20 +685,37 @@ mod tests {
             (json!({"mode": 0o1750, "sizeLimit": "1Mi"}), limited.clone(), 0o1750, None),
             (json!({"medium": "Memory"}), json!({}), 0o777, Some(1 << 30)),
             (json!({"medium": "Memory"}), limited.clone(), 0o777, Some(64 << 20)),
-            (json!({"medium": "Memory", "sizeLimit": "1Mi"}), limited.clone(), 0o777, Some(1 << 20)),
+            (
+                json!({"medium": "Memory", "sizeLimit": "1Mi"}),
+                limited.clone(),
+                0o777,
+                Some(1 << 20),
+            ),
             (json!({"medium": "Memory", "sizeLimit": "100Gi"}), limited, 0o777, Some(64 << 20)),
             (json!({"medium": "Memory", "sizeLimit": "0"}), json!({}), 0o777, Some(1 << 30)),
         ];
         for (source, resources, mode, memory) in cases {
             let spec: PodSpec = piecework_codec::from_value(json!({
-                "containers": [{"name": "a", "resources": resources, "volumeMounts": [{"name": "v", "mountPath": "/m"}]}],
-                "volumes": [{"name": "v", "emptyDir": source}], "securityContext": {"fsGroup": 7}
+                "containers": [{
+                    "name": "a",
+                    "resources": resources,
+                    "volumeMounts": [{"name": "v", "mountPath": "/m"}],
+                }],
+                "volumes": [{"name": "v", "emptyDir": source}],
+                "securityContext": {"fsGroup": 7},
             }))
             .unwrap();
             let facts = NodeFacts { memory_bytes: 1 << 30, ..NodeFacts::default() };
-            let inputs = VolumeInputs { pod: &Pod::default(), facts: &facts, sources: &Sources::default(), budget: SizeBudget::default() };
-            let plan = plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new()).unwrap();
-            let expected = Preparation::EmptyDir { path: "/vol/v".into(), group: Some(7), mode, memory };
+            let inputs = VolumeInputs {
+                pod: &Pod::default(),
+                facts: &facts,
+                sources: &Sources::default(),
+                budget: SizeBudget::default(),
+            };
+            let plan =
+                plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new()).unwrap();
+            let expected =
+                Preparation::EmptyDir { path: "/vol/v".into(), group: Some(7), mode, memory };
             assert_eq!(plan.preparations, [("v".to_owned(), expected)], "{source}");
         }
     }
@@ -517,10 +732,19 @@ mod tests {
             (json!({"subPathExpr": "$(EMPTY)"}), Err("missing value for EMPTY")),
             (json!({"subPathExpr": "$(ROOT)"}), Err("must not be an absolute path")),
             (json!({"subPathExpr": "a/$(UP)"}), Err("must not contain '..'")),
-            (json!({"subPathExpr": "$(LONG)/$(LONG)"}), Err("the subPath mounted at /m has more than 4095 bytes")),
+            (
+                json!({"subPathExpr": "$(LONG)/$(LONG)"}),
+                Err("the subPath mounted at /m has more than 4095 bytes"),
+            ),
         ];
         let long = "x".repeat(2048);
-        let variables = [("POD", "web"), ("ROOT", "/etc"), ("UP", "../.."), ("EMPTY", ""), ("LONG", long.as_str())];
+        let variables = [
+            ("POD", "web"),
+            ("ROOT", "/etc"),
+            ("UP", "../.."),
+            ("EMPTY", ""),
+            ("LONG", long.as_str()),
+        ];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         for (mut mount, expected) in cases {
             mount["name"] = json!("v");

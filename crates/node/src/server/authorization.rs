@@ -6,14 +6,17 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
-use axum::middleware::Next;
-use axum::response::Response;
-use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
+use axum::{
+    extract::{Request, State},
+    http::{Method, StatusCode},
+    middleware::Next,
+    response::Response,
+};
+use k8s_openapi::api::authorization::v1::{
+    ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
+};
 use kube::api::PostParams;
-use piecework_client::Api;
-use piecework_client::error_log::format_api_error;
+use piecework_client::{Api, error_log::format_api_error};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::SetOnce;
 
@@ -35,8 +38,12 @@ impl Subject {
         let mut names = certificate.subject().iter_common_name();
         let (Some(name), None) = (names.next(), names.next()) else { return None };
         let user = name.as_str().ok().filter(|name| !name.is_empty())?.to_owned();
-        let groups = certificate.subject().iter_organization().filter_map(|group| group.as_str().ok());
-        Some(Subject { user, groups: groups.chain(["system:authenticated"]).map(str::to_owned).collect() })
+        let groups =
+            certificate.subject().iter_organization().filter_map(|group| group.as_str().ok());
+        Some(Subject {
+            user,
+            groups: groups.chain(["system:authenticated"]).map(str::to_owned).collect(),
+        })
     }
 }
 
@@ -62,10 +69,14 @@ impl Authorizer {
 
     async fn authorize(&self, method: &Method, path: &str) -> Result<(), Rejection> {
         let Some(subject) = &self.subject else {
-            return Err((StatusCode::UNAUTHORIZED, "Unauthorized: a client certificate with one common name is required".into()));
+            return Err((
+                StatusCode::UNAUTHORIZED,
+                "Unauthorized: a client certificate with one common name is required".into(),
+            ));
         };
         // A WebSocket exec is a GET too, so the method alone does not make a request read-only.
-        let is_read = matches!(*method, Method::GET | Method::HEAD) && (path == "/healthz" || path.starts_with("/containerLogs/"));
+        let is_read = matches!(*method, Method::GET | Method::HEAD)
+            && (path == "/healthz" || path.starts_with("/containerLogs/"));
         let verb = if is_read { "get" } else { "create" };
         if subject.groups.iter().any(|group| group == PRIVILEGED_GROUP)
             || (path == "/healthz" && self.review(subject, verb, "healthz").await?)
@@ -73,10 +84,21 @@ impl Authorizer {
         {
             return Ok(());
         }
-        Err((StatusCode::FORBIDDEN, format!("Forbidden: user {:?} cannot {verb} nodes/proxy on node {:?}", subject.user, self.node)))
+        Err((
+            StatusCode::FORBIDDEN,
+            format!(
+                "Forbidden: user {:?} cannot {verb} nodes/proxy on node {:?}",
+                subject.user, self.node
+            ),
+        ))
     }
 
-    async fn review(&self, subject: &Subject, verb: &str, subresource: &str) -> Result<bool, Rejection> {
+    async fn review(
+        &self,
+        subject: &Subject,
+        verb: &str,
+        subresource: &str,
+    ) -> Result<bool, Rejection> {
         let spec = SubjectAccessReviewSpec {
             user: Some(subject.user.clone()),
             groups: Some(subject.groups.clone()),
@@ -90,17 +112,30 @@ impl Authorizer {
             }),
             ..Default::default()
         };
-        match self.reviews.create(&PostParams::default(), &SubjectAccessReview { spec, ..Default::default() }).await {
+        match self
+            .reviews
+            .create(&PostParams::default(), &SubjectAccessReview { spec, ..Default::default() })
+            .await
+        {
             Ok(review) => Ok(review.status.is_some_and(|status| status.allowed)),
-            Err(error) => {
-                Err((StatusCode::INTERNAL_SERVER_ERROR, format!("failed to authorize user {:?}: {}", subject.user, format_api_error(&error))))
-            }
+            Err(error) => Err((
+                StatusCode::INTERNAL_SERVER_ERROR,
+                format!(
+                    "failed to authorize user {:?}: {}",
+                    subject.user,
+                    format_api_error(&error)
+                ),
+            )),
         }
     }
 }
 
 /// Middleware that passes on only authorized requests.
-pub(crate) async fn enforce(State(authorizer): State<Arc<Authorizer>>, request: Request, next: Next) -> Result<Response, Rejection> {
+pub(crate) async fn enforce(
+    State(authorizer): State<Arc<Authorizer>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Rejection> {
     let (head, body) = request.into_parts();
     authorizer.authorize(&head.method, head.uri.path()).await?;
     let _ = authorizer.allowed_once.set(());

@@ -2,20 +2,26 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use axum::body::Body;
-use axum::extract::{Path, Query as UrlQuery, State};
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::{
+    body::Body,
+    extract::{Path, Query as UrlQuery, State},
+    http::{StatusCode, header},
+    response::{IntoResponse, Response},
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::state::{ServerState, list_attempts};
-use crate::limits::LOG_CHUNKS_QUEUED;
-use crate::logs::options::Query;
-use crate::logs::selection::{self, NoLog};
-use crate::logs::stream::send_log;
-use crate::resolve::container::container_id;
-use crate::worker::exit;
+use crate::{
+    limits::LOG_CHUNKS_QUEUED,
+    logs::{
+        options::Query,
+        selection::{self, NoLog},
+        stream::send_log,
+    },
+    resolve::container::container_id,
+    worker::exit,
+};
 
 pub(super) async fn container_logs(
     State(state): State<ServerState>,
@@ -25,22 +31,35 @@ pub(super) async fn container_logs(
     match open(&state, &namespace, &pod, &container, &query).await {
         Ok(body) => ([(header::CONTENT_TYPE, "text/plain")], body).into_response(),
         Err(error) => {
-            let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            let code =
+                StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             (code, error.message).into_response()
         }
     }
 }
 
-async fn open(state: &ServerState, namespace: &str, name: &str, container: &str, query: &Query) -> Result<Body, NoLog> {
+async fn open(
+    state: &ServerState,
+    namespace: &str,
+    name: &str,
+    container: &str,
+    query: &Query,
+) -> Result<Body, NoLog> {
     let missing = || NoLog { code: 404, message: format!("pods {name:?} not found") };
     let pod = state.pod(namespace, name).await.ok_or_else(missing)?;
-    let options = query.options(state.context.clock.now()).map_err(|message| NoLog { code: 422, message })?;
+    let options =
+        query.options(state.context.clock.now()).map_err(|message| NoLog { code: 422, message })?;
     let directory = state.context.paths.container_logs(&pod, container);
     let files = list_attempts(&directory).await;
     let selected = selection::select_attempt(&pod, container, query.wants_previous(), &files)?;
     let attempt = match query.attempt {
         Some(requested) if files.contains(&requested) => requested,
-        Some(requested) if requested < selected => return Err(NoLog { code: 404, message: format!("the log of attempt {requested} is no longer available") }),
+        Some(requested) if requested < selected => {
+            return Err(NoLog {
+                code: 404,
+                message: format!("the log of attempt {requested} is no longer available"),
+            });
+        }
         _ => selected,
     };
     let path = state.context.paths.log(&pod, container, attempt);
@@ -56,7 +75,9 @@ async fn open(state: &ServerState, namespace: &str, name: &str, container: &str,
             has_exited.store(true, Ordering::Relaxed);
         };
         match send_log(&path, &options, &state.retention_budget, exited, &sender).await {
-            Ok(()) if has_exited.load(Ordering::Relaxed) && !sender.is_closed() => state.wait_for_exit_status(&pod, &id).await,
+            Ok(()) if has_exited.load(Ordering::Relaxed) && !sender.is_closed() => {
+                state.wait_for_exit_status(&pod, &id).await
+            }
             Ok(()) => {}
             // The client may have disconnected.
             Err(error) => drop(sender.send(Err(error)).await),

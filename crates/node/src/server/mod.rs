@@ -1,4 +1,5 @@
-//! The agent's HTTPS server (spec/api.md 9): `GET /containerLogs/NAMESPACE/POD/CONTAINER`, `/healthz`, and the routes of `streams`.
+//! The agent's HTTPS server (spec/api.md 9): `GET /containerLogs/NAMESPACE/POD/CONTAINER`,
+//! `/healthz`, and the routes of `streams`.
 //!
 //! Clients present a certificate of the cluster's CA, and every request passes `authorization`.
 
@@ -7,28 +8,30 @@ mod logs;
 mod state;
 mod streams;
 
-use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, sync::Arc};
 
-use axum::Router;
-use axum::routing::get;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
+use authorization::Authorizer;
+use axum::{Router, routing::get};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+    service::TowerToHyperService,
+};
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::io;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+pub use state::ServerState;
+use tokio::{
+    io,
+    net::{TcpListener, TcpStream},
+    sync::oneshot,
+    task::JoinSet,
+};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-use crate::accept;
-use crate::context::Context;
-use crate::limits::{TLS_HANDSHAKE_TIMEOUT, MAX_TLS_HANDSHAKES};
-use authorization::Authorizer;
-pub use state::ServerState;
+use crate::{
+    accept,
+    context::Context,
+    limits::{MAX_TLS_HANDSHAKES, TLS_HANDSHAKE_TIMEOUT},
+};
 
 /// Binds the server's listener and returns its address. Port 0 picks a free port.
 ///
@@ -51,7 +54,12 @@ pub fn router(state: ServerState) -> Router {
 }
 
 /// Serves connections. Dropping the future closes them.
-pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Router, context: &Arc<Context>) -> Infallible {
+pub async fn serve(
+    listener: TcpListener,
+    tls: rustls::ServerConfig,
+    router: Router,
+    context: &Arc<Context>,
+) -> Infallible {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let mut connections = JoinSet::new();
     // Any Pod can connect, even from the API server's address. Evict the oldest handshake, because
@@ -69,16 +77,30 @@ pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Rou
                 let (slot, mut evicted) = oneshot::channel();
                 handshakes.push_back(slot);
                 configure_socket(&socket);
-                let (acceptor, router, context) = (acceptor.clone(), router.clone(), Arc::clone(context));
+                let (acceptor, router, context) = (
+                    acceptor.clone(),
+                    router.clone(),
+                    Arc::clone(context)
+                );
                 connections.spawn(async move {
                     let accepted = tokio::select! {
                         biased;
-                        accepted = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(socket)) => accepted,
-                        _ = &mut evicted => return tracing::debug!(%peer, "aborted TLS handshake to accept a newer connection"),
+                        accepted = tokio::time::timeout(
+                            TLS_HANDSHAKE_TIMEOUT,
+                            acceptor.accept(socket)
+                        ) => accepted,
+                        _ = &mut evicted => return tracing::debug!(
+                            %peer,
+                            "aborted TLS handshake to accept a newer connection"
+                        ),
                     };
                     let socket = match accepted {
                         Ok(Ok(socket)) => socket,
-                        Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
+                        Ok(Err(error)) => return tracing::debug!(
+                            %peer,
+                            %error,
+                            "TLS handshake failed"
+                        ),
                         Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
                     };
                     serve_connection(socket, peer, router, &context, evicted).await;
@@ -98,15 +120,25 @@ async fn serve_connection(
     evicted: oneshot::Receiver<()>,
 ) {
     let chain = socket.get_ref().1.peer_certificates().unwrap_or_default();
-    let authorizer = Arc::new(Authorizer::new(context.client.clone(), context.facts.node_name.clone(), chain));
-    let router = router.layer(axum::middleware::from_fn_with_state(Arc::clone(&authorizer), authorization::enforce));
+    let authorizer =
+        Arc::new(Authorizer::new(context.client.clone(), context.facts.node_name.clone(), chain));
+    let router = router.layer(axum::middleware::from_fn_with_state(
+        Arc::clone(&authorizer),
+        authorization::enforce,
+    ));
     let builder = auto::Builder::new(TokioExecutor::new());
-    let mut connection = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket), TowerToHyperService::new(router)));
+    let mut connection = std::pin::pin!(
+        builder
+            .serve_connection_with_upgrades(TokioIo::new(socket), TowerToHyperService::new(router))
+    );
     let result = tokio::select! {
         biased;
         result = &mut connection => result,
         () = authorizer.wait_until_allowed() => connection.await,
-        _ = evicted => return tracing::debug!(%peer, "closed an unauthorized connection to accept a newer one"),
+        _ = evicted => return tracing::debug!(
+            %peer,
+            "closed an unauthorized connection to accept a newer one"
+        ),
     };
     if let Err(error) = result {
         tracing::debug!(%peer, error, "connection closed with an error");
@@ -131,7 +163,8 @@ mod tests {
     #[tokio::test]
     async fn enables_tcp_keepalive() {
         let (listener, address) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let (_caller, accepted) = tokio::join!(TcpStream::connect(address), accept::next(&listener, "a connection"));
+        let (_caller, accepted) =
+            tokio::join!(TcpStream::connect(address), accept::next(&listener, "a connection"));
         configure_socket(&accepted.0);
         assert!(getsockopt(&accepted.0, sockopt::KeepAlive).unwrap());
     }

@@ -1,17 +1,12 @@
 //! State and Pod lookups shared by the request handlers.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::Arc;
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::{Cache, object_key};
 use tokio::sync::watch;
 
-use crate::context::Context;
-use crate::limits::LOG_END_TIMEOUT;
-use crate::logs::RetentionBudget;
-use crate::pod::spec;
+use crate::{context::Context, limits::LOG_END_TIMEOUT, logs::RetentionBudget, pod::spec};
 
 /// State shared by the request handlers.
 #[derive(Clone)]
@@ -39,7 +34,9 @@ impl ServerState {
         let reported = async {
             loop {
                 changes.mark_unchanged();
-                if self.pods.get(&key).is_none_or(|current| current.metadata.uid != pod.metadata.uid || is_reported_terminated(&current, id)) {
+                if self.pods.get(&key).is_none_or(|current| {
+                    current.metadata.uid != pod.metadata.uid || is_reported_terminated(&current, id)
+                }) {
                     return;
                 }
                 if changes.changed().await.is_err() {
@@ -55,8 +52,11 @@ impl ServerState {
 pub(crate) fn is_reported_terminated(pod: &Pod, id: &str) -> bool {
     let statuses = pod.status.iter().flat_map(spec::container_statuses);
     let states = statuses.flat_map(|status| [&status.state, &status.last_state]).flatten();
-    let mut terminated = states.filter_map(|state| state.terminated.as_ref()?.container_id.as_deref());
-    terminated.any(|terminated| terminated.split_once("://").is_some_and(|(_, terminated)| terminated == id))
+    let mut terminated =
+        states.filter_map(|state| state.terminated.as_ref()?.container_id.as_deref());
+    terminated.any(|terminated| {
+        terminated.split_once("://").is_some_and(|(_, terminated)| terminated == id)
+    })
 }
 
 /// Attempts with a log file, ascending.
@@ -65,7 +65,10 @@ pub(crate) async fn list_attempts(directory: &Path) -> Vec<u32> {
     if let Ok(mut entries) = tokio::fs::read_dir(directory).await {
         while let Ok(Some(entry)) = entries.next_entry().await {
             let name = entry.file_name();
-            let number: Option<u32> = name.to_str().and_then(|name| name.strip_suffix(".log")).and_then(|number| number.parse().ok());
+            let number: Option<u32> = name
+                .to_str()
+                .and_then(|name| name.strip_suffix(".log"))
+                .and_then(|number| number.parse().ok());
             attempts.extend(number);
         }
     }

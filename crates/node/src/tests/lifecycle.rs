@@ -2,15 +2,19 @@
 //! containers.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
 use piecework_scripted_runtime::{Behaviour, Outcome};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
 
 use super::{TestCluster, has_phase, phase};
 
@@ -24,16 +28,26 @@ struct TestHttpServer {
 impl TestHttpServer {
     async fn new(status: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = TestHttpServer { port: listener.local_addr().unwrap().port(), status: Arc::new(Mutex::new(status)), requests: Arc::default() };
+        let server = TestHttpServer {
+            port: listener.local_addr().unwrap().port(),
+            status: Arc::new(Mutex::new(status)),
+            requests: Arc::default(),
+        };
         let (status, requests) = (Arc::clone(&server.status), Arc::clone(&server.requests));
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = vec![0; 4096];
                 let read = stream.read(&mut request).await.unwrap_or(0);
-                let line = String::from_utf8_lossy(&request[..read]).lines().next().unwrap_or_default().to_owned();
+                let line = String::from_utf8_lossy(&request[..read])
+                    .lines()
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned();
                 requests.lock().unwrap().push(line);
                 let status = *status.lock().unwrap();
-                let response = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+                let response = format!(
+                    "HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+                );
                 let _ = stream.write_all(response.as_bytes()).await;
             }
         });
@@ -60,7 +74,9 @@ fn container(name: &str, extra: Value) -> Value {
 
 fn condition(pod: &Pod, name: &str) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-    conditions.is_some_and(|list| list.iter().any(|condition| condition.type_ == name && condition.status == "True"))
+    conditions.is_some_and(|list| {
+        list.iter().any(|condition| condition.type_ == name && condition.status == "True")
+    })
 }
 
 fn strip_uid(id: &str) -> String {
@@ -70,11 +86,21 @@ fn strip_uid(id: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_start_in_order_and_sidecar_stops_last() {
     let mut cluster = TestCluster::new().await;
-    cluster.runtime.script("name:side", Behaviour::run_forever().on_term(Duration::ZERO, Outcome::Code(7)));
+    cluster
+        .runtime
+        .script("name:side", Behaviour::run_forever().on_term(Duration::ZERO, Outcome::Code(7)));
     cluster.runtime.script("name:app", Behaviour::run_forever());
     cluster.start_agent();
-    let init = json!([container("first", json!({})), container("side", json!({"restartPolicy": "Always"})), container("last", json!({}))]);
-    let spec = json!({"restartPolicy": "Never", "initContainers": init, "containers": [container("app", json!({}))]});
+    let init = json!([
+        container("first", json!({})),
+        container("side", json!({"restartPolicy": "Always"})),
+        container("last", json!({}))
+    ]);
+    let spec = json!({
+        "restartPolicy": "Never",
+        "initContainers": init,
+        "containers": [container("app", json!({}))],
+    });
     let uid = cluster.create("p", spec).await.metadata.uid.unwrap();
     let pod = cluster.wait_for("p", |pod| condition(pod, "Ready")).await;
     assert!(condition(&pod, "Initialized") && phase(&pod) == "Running");
@@ -82,12 +108,23 @@ async fn containers_start_in_order_and_sidecar_stops_last() {
     assert_eq!(starts, ["first_0", "side_0", "last_0", "app_0"]);
     // An exited sidecar restarts while the Pod keeps running.
     cluster.runtime.finish(&format!("{uid}_side_0"), Outcome::Code(1));
-    cluster.wait_for("p", |pod| pod.status.as_ref().unwrap().init_container_statuses.as_ref().unwrap()[1].restart_count == 1).await;
+    cluster
+        .wait_for("p", |pod| {
+            pod.status.as_ref().unwrap().init_container_statuses.as_ref().unwrap()[1].restart_count
+                == 1
+        })
+        .await;
     cluster.runtime.finish(&format!("{uid}_app_0"), Outcome::Code(0));
     let pod = cluster.wait_for("p", has_phase("Succeeded")).await;
-    let init = serde_json::to_value(pod.status.as_ref().unwrap().init_container_statuses.as_ref().unwrap()).unwrap();
+    let init = serde_json::to_value(
+        pod.status.as_ref().unwrap().init_container_statuses.as_ref().unwrap(),
+    )
+    .unwrap();
     assert_eq!(init[1]["state"]["terminated"]["exitCode"], 7, "{init}");
-    assert_eq!(cluster.runtime.signals().iter().map(|(id, _)| strip_uid(id)).collect::<Vec<_>>(), ["side_1"]);
+    assert_eq!(
+        cluster.runtime.signals().iter().map(|(id, _)| strip_uid(id)).collect::<Vec<_>>(),
+        ["side_1"]
+    );
     cluster.stop_agent().await;
 }
 
@@ -96,14 +133,22 @@ async fn failed_init_container_follows_restart_policy() {
     let mut cluster = TestCluster::new().await;
     cluster.runtime.script("name:bad", Behaviour::exit_after(Duration::ZERO, Outcome::Code(3)));
     cluster.start_agent();
-    let spec = |policy: &str| json!({"restartPolicy": policy, "initContainers": [container("bad", json!({}))]});
+    let spec = |policy: &str| {
+        json!({
+            "restartPolicy": policy,
+            "initContainers": [container("bad", json!({}))],
+        })
+    };
     cluster.create("never", spec("Never")).await;
     let pod = cluster.wait_for("never", has_phase("Failed")).await;
     assert!(!condition(&pod, "Initialized"));
     cluster.create("again", spec("OnFailure")).await;
     let is_in_backoff = |pod: &Pod| {
-        let status = pod.status.as_ref().and_then(|status| status.init_container_statuses.as_ref()?.first());
-        status.is_some_and(|status| status.restart_count == 1 && status.state.as_ref().unwrap().waiting.is_some())
+        let status =
+            pod.status.as_ref().and_then(|status| status.init_container_statuses.as_ref()?.first());
+        status.is_some_and(|status| {
+            status.restart_count == 1 && status.state.as_ref().unwrap().waiting.is_some()
+        })
     };
     let pod = cluster.wait_for("again", is_in_backoff).await;
     assert_eq!(phase(&pod), "Pending");
@@ -116,12 +161,18 @@ async fn probes_control_readiness_and_restarts() {
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
     let (ready, alive) = (TestHttpServer::new(503).await, TestHttpServer::new(200).await);
-    let probes = json!({"readinessProbe": ready.probe(json!({})), "livenessProbe": alive.probe(json!({"failureThreshold": 1})),
-                        "startupProbe": {"tcpSocket": {"host": "127.0.0.1", "port": alive.port}}});
+    let probes = json!({
+        "readinessProbe": ready.probe(json!({})),
+        "livenessProbe": alive.probe(json!({"failureThreshold": 1})),
+        "startupProbe": {"tcpSocket": {"host": "127.0.0.1", "port": alive.port}},
+    });
     let spec = json!({"restartPolicy": "OnFailure", "containers": [container("app", probes)]});
     cluster.create("p", spec).await;
     let started = |pod: &Pod| {
-        let status = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref()?.first().cloned());
+        let status = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.container_statuses.as_ref()?.first().cloned());
         status.is_some_and(|status| status.started == Some(true))
     };
     let pod = cluster.wait_for("p", started).await;
@@ -129,7 +180,9 @@ async fn probes_control_readiness_and_restarts() {
     *ready.status.lock().unwrap() = 200;
     cluster.wait_for("p", |pod| condition(pod, "Ready")).await;
     *alive.status.lock().unwrap() = 500;
-    let restarted = |pod: &Pod| pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0].restart_count == 1;
+    let restarted = |pod: &Pod| {
+        pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0].restart_count == 1
+    };
     let pod = cluster.wait_for("p", restarted).await;
     assert_eq!(phase(&pod), "Running");
     cluster.stop_agent().await;
@@ -150,16 +203,35 @@ async fn hooks_run_after_the_start_and_before_the_signal() {
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
     let server = TestHttpServer::new(200).await;
-    let hooks = json!({"lifecycle": {"postStart": server.get("/started"), "preStop": server.get("/stopping"), "stopSignal": "SIGUSR1"}});
-    let spec = json!({"restartPolicy": "Never", "os": {"name": "linux"}, "terminationGracePeriodSeconds": 1, "containers": [container("app", hooks)]});
+    let hooks = json!({
+        "lifecycle": {
+            "postStart": server.get("/started"),
+            "preStop": server.get("/stopping"),
+            "stopSignal": "SIGUSR1",
+        },
+    });
+    let spec = json!({
+        "restartPolicy": "Never",
+        "os": {"name": "linux"},
+        "terminationGracePeriodSeconds": 1,
+        "containers": [container("app", hooks)],
+    });
     cluster.create("p", spec).await;
     cluster.wait_for("p", has_phase("Running")).await;
     assert_eq!(*server.requests.lock().unwrap(), ["GET /started HTTP/1.1"]);
     cluster.api().delete("p", &DeleteParams::default()).await.unwrap();
     cluster.wait_for_removal("p").await;
-    assert_eq!(*server.requests.lock().unwrap(), ["GET /started HTTP/1.1", "GET /stopping HTTP/1.1"]);
-    let signals: Vec<i32> = cluster.runtime.signals().into_iter().map(|(_, signal)| signal).collect();
-    assert_eq!(signals, [libc::SIGUSR1, libc::SIGKILL], "the script ignores the custom stop signal");
+    assert_eq!(
+        *server.requests.lock().unwrap(),
+        ["GET /started HTTP/1.1", "GET /stopping HTTP/1.1"]
+    );
+    let signals: Vec<i32> =
+        cluster.runtime.signals().into_iter().map(|(_, signal)| signal).collect();
+    assert_eq!(
+        signals,
+        [libc::SIGUSR1, libc::SIGKILL],
+        "the script ignores the custom stop signal"
+    );
     cluster.stop_agent().await;
 }
 
@@ -170,12 +242,18 @@ async fn a_failed_post_start_hook_ends_the_container() {
     cluster.start_agent();
     // A closed port.
     let port = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-    let hook = json!({"lifecycle": {"postStart": {"httpGet": {"host": "127.0.0.1", "port": port}}}});
-    cluster.create("p", json!({"restartPolicy": "Never", "containers": [container("app", hook)]})).await;
+    let hook =
+        json!({"lifecycle": {"postStart": {"httpGet": {"host": "127.0.0.1", "port": port}}}});
+    cluster
+        .create("p", json!({"restartPolicy": "Never", "containers": [container("app", hook)]}))
+        .await;
     cluster.wait_for("p", has_phase("Failed")).await;
     cluster.stop_agent().await;
     let events = cluster.events("p").await;
-    assert!(events.iter().any(|event| event.starts_with("FailedPostStartHook: PostStartHook failed")), "{events:#?}");
+    assert!(
+        events.iter().any(|event| event.starts_with("FailedPostStartHook: PostStartHook failed")),
+        "{events:#?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,7 +261,9 @@ async fn stop_signal_is_not_repeated_after_agent_restart() {
     let mut cluster = TestCluster::new().await;
     cluster.runtime.script_default(Behaviour::run_forever().ignores_term());
     cluster.start_agent();
-    let pod = cluster.create("p", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 3})).await;
+    let pod = cluster
+        .create("p", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 3}))
+        .await;
     cluster.wait_for("p", has_phase("Running")).await;
     let id = format!("{}_main_0", pod.metadata.uid.clone().unwrap());
     let signalled = cluster.runtime.clone();
@@ -203,7 +283,10 @@ async fn record_written_after_pod_removal_is_cleaned_up() {
     cluster.start_agent();
     let pod = cluster.create("p", json!({"restartPolicy": "Never"})).await;
     cluster.wait_for("p", has_phase("Running")).await;
-    let (record, logs) = (cluster.paths().record(pod.metadata.uid.as_ref().unwrap()), cluster.paths().pod_logs(&pod));
+    let (record, logs) = (
+        cluster.paths().record(pod.metadata.uid.as_ref().unwrap()),
+        cluster.paths().pod_logs(&pod),
+    );
     std::fs::create_dir_all(&logs).unwrap();
     // Simulate a slow disk: writing to the FIFO blocks until the test reads it.
     let fifo = record.with_extension("fifo");

@@ -3,17 +3,19 @@
 
 mod lifecycle;
 
-use std::path::Path;
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
-use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::{
+    coordination::v1::Lease,
+    core::v1::{ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
+};
 use kube::api::{DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams};
-use piecework_apiserver::pki::Pki;
-use piecework_apiserver::{ApiServer, Identity};
-use piecework_client::Api;
-use piecework_client::clock::{Clock, SystemClock};
-use piecework_client::informer::{Cache, Delta, Informer};
+use piecework_apiserver::{ApiServer, Identity, pki::Pki};
+use piecework_client::{
+    Api,
+    clock::{Clock, SystemClock},
+    informer::{Cache, Delta, Informer},
+};
 use piecework_images::ImageStore;
 use piecework_runtime::Runtime;
 use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
@@ -21,8 +23,10 @@ use piecework_store::embedded::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinHandle,
+};
 
 use crate::{Housekeeping, Options, limits::DEFAULT_MAX_PODS, run};
 
@@ -48,10 +52,16 @@ impl TestCluster {
     async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let pki = Pki::open(&directory.path().join("pki")).unwrap();
-        let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+        let store =
+            EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
+                .unwrap();
         let kubelet_client = pki.client_config("kube-apiserver", &["system:masters"]).unwrap();
-        let options =
-            piecework_apiserver::Options { store, advertise: "127.0.0.1:1".into(), kubelet_client, token_key: pki.token_key().unwrap() };
+        let options = piecework_apiserver::Options {
+            store,
+            advertise: "127.0.0.1:1".into(),
+            kubelet_client,
+            token_key: pki.token_key().unwrap(),
+        };
         let server = ApiServer::new(options).await.unwrap();
         server.publish_root_ca(&pki.ca_pem).await.unwrap();
         let identity = Identity::new("test", &["system:masters"]);
@@ -59,7 +69,8 @@ impl TestCluster {
         let images = ImageStore::open(&directory.path().join("images")).unwrap();
         write_image_layout(&directory.path().join("layout"));
         images.import(&directory.path().join("layout"), Some("busybox")).await.unwrap();
-        let (mut informer, pods) = Informer::new(Api::<Pod>::all(client.clone()), ListParams::default());
+        let (mut informer, pods) =
+            Informer::new(Api::<Pod>::all(client.clone()), ListParams::default());
         let (sender, changes) = mpsc::unbounded_channel();
         informer.add_handler(move |delta| drop(sender.send(delta.clone())));
         tokio::spawn(informer.run());
@@ -83,7 +94,14 @@ impl TestCluster {
         };
         let (stop, stopped) = watch::channel(false);
         let runtime = Arc::new(self.runtime.clone());
-        let task = tokio::spawn(run(options, self.client.clone(), runtime, self.images.clone(), Arc::new(SystemClock), stopped));
+        let task = tokio::spawn(run(
+            options,
+            self.client.clone(),
+            runtime,
+            self.images.clone(),
+            Arc::new(SystemClock),
+            stopped,
+        ));
         self.agent = Some((stop, task));
     }
 
@@ -103,7 +121,8 @@ impl TestCluster {
         if spec["containers"].is_null() {
             spec["containers"] = json!([{"name": "main", "image": "busybox", "command": ["true"]}]);
         }
-        let pod = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+        let pod =
+            piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
         self.api().create(&PostParams::default(), &pod).await.unwrap()
     }
 
@@ -126,16 +145,35 @@ impl TestCluster {
 
     /// Returns the Pod's Events as `Reason: message`. Stop the agent first to flush them.
     async fn events(&self, pod: &str) -> Vec<String> {
-        let events = Api::<Event>::namespaced(self.client.clone(), NAMESPACE).list(&ListParams::default()).await.unwrap();
-        let matching = events.items.into_iter().filter(|event| event.involved_object.name.as_deref() == Some(pod));
-        matching.map(|event| format!("{}: {}", event.reason.unwrap_or_default(), event.message.unwrap_or_default())).collect()
+        let events = Api::<Event>::namespaced(self.client.clone(), NAMESPACE)
+            .list(&ListParams::default())
+            .await
+            .unwrap();
+        let matching = events
+            .items
+            .into_iter()
+            .filter(|event| event.involved_object.name.as_deref() == Some(pod));
+        matching
+            .map(|event| {
+                format!(
+                    "{}: {}",
+                    event.reason.unwrap_or_default(),
+                    event.message.unwrap_or_default()
+                )
+            })
+            .collect()
     }
 
     /// Streams the reason of each Event as it is written.
     fn reasons(&self) -> mpsc::UnboundedReceiver<String> {
-        let (mut events, _) = Informer::new(Api::<Event>::namespaced(self.client.clone(), NAMESPACE), ListParams::default());
+        let (mut events, _) = Informer::new(
+            Api::<Event>::namespaced(self.client.clone(), NAMESPACE),
+            ListParams::default(),
+        );
         let (sender, reasons) = mpsc::unbounded_channel();
-        events.add_handler(move |delta| drop(sender.send(delta.object().reason.clone().unwrap_or_default())));
+        events.add_handler(move |delta| {
+            drop(sender.send(delta.object().reason.clone().unwrap_or_default()))
+        });
         tokio::spawn(events.run());
         reasons
     }
@@ -146,7 +184,9 @@ impl TestCluster {
 
     /// Creates a ConfigMap with the single key `k`.
     async fn create_config_map(&self, name: &str) {
-        let map = piecework_codec::from_value(json!({"metadata": {"name": name}, "data": {"k": "v"}})).unwrap();
+        let map =
+            piecework_codec::from_value(json!({"metadata": {"name": name}, "data": {"k": "v"}}))
+                .unwrap();
         self.config_maps().create(&PostParams::default(), &map).await.unwrap();
     }
 
@@ -168,12 +208,14 @@ fn has_phase(expected: &str) -> impl Fn(&Pod) -> bool + '_ {
 }
 
 fn state(pod: &Pod) -> Value {
-    serde_json::to_value(&pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0]).unwrap()
+    serde_json::to_value(&pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0])
+        .unwrap()
 }
 
 fn is_waiting(reason: &str) -> impl Fn(&Pod) -> bool + '_ {
     move |pod| {
-        pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some()) && state(pod)["state"]["waiting"]["reason"] == reason
+        pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some())
+            && state(pod)["state"]["waiting"]["reason"] == reason
     }
 }
 
@@ -187,15 +229,36 @@ fn write_image_layout(root: &Path) {
         (format!("sha256:{digest}"), bytes.len())
     };
     let (layer, layer_size) = put(&[0; 1024]);
-    let config = json!({"architecture": "amd64", "os": "linux", "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
-                        "rootfs": {"type": "layers", "diff_ids": [layer]}});
+    let config = json!({
+        "architecture": "amd64",
+        "os": "linux",
+        "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
+        "rootfs": {"type": "layers", "diff_ids": [layer]},
+    });
     let (config, config_size) = put(config.to_string().as_bytes());
-    let manifest = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": config, "size": config_size},
-        "layers": [{"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": layer, "size": layer_size}]});
+    let manifest = json!({
+        "schemaVersion": 2,
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "config": {
+            "mediaType": "application/vnd.oci.image.config.v1+json",
+            "digest": config,
+            "size": config_size,
+        },
+        "layers": [{
+            "mediaType": "application/vnd.oci.image.layer.v1.tar",
+            "digest": layer,
+            "size": layer_size,
+        }],
+    });
     let (manifest, manifest_size) = put(manifest.to_string().as_bytes());
-    let index = json!({"schemaVersion": 2, "manifests": [
-        {"mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": manifest, "size": manifest_size}]});
+    let index = json!({
+        "schemaVersion": 2,
+        "manifests": [{
+            "mediaType": "application/vnd.oci.image.manifest.v1+json",
+            "digest": manifest,
+            "size": manifest_size,
+        }],
+    });
     std::fs::write(root.join("index.json"), index.to_string()).unwrap();
     std::fs::write(root.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#).unwrap();
 }
@@ -203,7 +266,9 @@ fn write_image_layout(root: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runs_pod_to_completion() {
     let mut cluster = TestCluster::new().await;
-    cluster.runtime.script("name:fails", Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(7)));
+    cluster
+        .runtime
+        .script("name:fails", Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(7)));
     cluster.start_agent();
     let created = cluster.create("ok", json!({"restartPolicy": "Never"})).await;
     let pod = cluster.wait_for("ok", has_phase("Succeeded")).await;
@@ -212,7 +277,13 @@ async fn runs_pod_to_completion() {
     let uid = created.metadata.uid.clone().unwrap();
     assert_eq!(cluster.runtime.starts(), [format!("{uid}_main_0")]);
     cluster
-        .create("bad", json!({"restartPolicy": "Never", "containers": [{"name": "fails", "image": "busybox", "command": ["false"]}]}))
+        .create(
+            "bad",
+            json!({
+                "restartPolicy": "Never",
+                "containers": [{"name": "fails", "image": "busybox", "command": ["false"]}],
+            }),
+        )
         .await;
     let bad = cluster.wait_for("bad", has_phase("Failed")).await;
     assert_eq!(state(&bad)["state"]["terminated"]["exitCode"], 7);
@@ -221,13 +292,28 @@ async fn runs_pod_to_completion() {
     let node = Api::<Node>::all(cluster.client.clone()).get(NODE).await.unwrap();
     let status = node.status.unwrap();
     let capacity = status.capacity.unwrap();
-    assert_eq!(piecework_api::quantity::Quantity::parse(&capacity["pods"].0).unwrap().value(), 1000);
+    assert_eq!(
+        piecework_api::quantity::Quantity::parse(&capacity["pods"].0).unwrap().value(),
+        1000
+    );
     assert!(status.daemon_endpoints.is_some());
-    assert!(status.conditions.unwrap().iter().any(|condition| condition.type_ == "Ready" && condition.status == "True"));
+    assert!(
+        status
+            .conditions
+            .unwrap()
+            .iter()
+            .any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    );
     cluster.stop_agent().await;
-    let lease = Api::<Lease>::namespaced(cluster.client.clone(), "kube-node-lease").get(NODE).await.unwrap();
+    let lease = Api::<Lease>::namespaced(cluster.client.clone(), "kube-node-lease")
+        .get(NODE)
+        .await
+        .unwrap();
     assert_eq!(lease.spec.unwrap().lease_duration_seconds, Some(40));
-    let events = Api::<Event>::namespaced(cluster.client.clone(), NAMESPACE).list(&ListParams::default()).await.unwrap();
+    let events = Api::<Event>::namespaced(cluster.client.clone(), NAMESPACE)
+        .list(&ListParams::default())
+        .await
+        .unwrap();
     let mut reasons: Vec<String> = events
         .items
         .into_iter()
@@ -243,10 +329,17 @@ async fn runs_pod_to_completion() {
 async fn rejects_pod_with_mismatched_node_selector() {
     let mut cluster = TestCluster::new().await;
     cluster.start_agent();
-    cluster.create("elsewhere", json!({"restartPolicy": "Never", "nodeSelector": {"disk": "ssd"}})).await;
+    cluster
+        .create("elsewhere", json!({"restartPolicy": "Never", "nodeSelector": {"disk": "ssd"}}))
+        .await;
     let pod = cluster.wait_for("elsewhere", has_phase("Failed")).await;
     assert_eq!(pod.status.as_ref().unwrap().reason.as_deref(), Some("NodeAffinity"));
-    cluster.create("here", json!({"restartPolicy": "Never", "nodeSelector": {"kubernetes.io/hostname": NODE}})).await;
+    cluster
+        .create(
+            "here",
+            json!({"restartPolicy": "Never", "nodeSelector": {"kubernetes.io/hostname": NODE}}),
+        )
+        .await;
     cluster.wait_for("here", has_phase("Succeeded")).await;
     assert_eq!(cluster.runtime.starts().len(), 1);
     cluster.stop_agent().await;
@@ -259,7 +352,12 @@ async fn running_pod_keeps_its_host_port() {
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
     let port = json!({"containerPort": 53, "hostPort": 53, "protocol": "UDP"});
-    let spec = || json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": "busybox", "ports": [port]}]});
+    let spec = || {
+        json!({
+            "restartPolicy": "Never",
+            "containers": [{"name": "main", "image": "busybox", "ports": [port]}],
+        })
+    };
     cluster.create("p2", spec()).await;
     cluster.wait_for("p2", has_phase("Running")).await;
     cluster.create("p3", spec()).await;
@@ -289,7 +387,9 @@ async fn serves_logs_until_pod_is_deleted() {
     assert_eq!(cluster.api().logs("p", &LogParams::default()).await.unwrap(), "3.14\n");
     let followed = {
         let api = cluster.api();
-        tokio::spawn(async move { api.logs("p", &LogParams { follow: true, ..LogParams::default() }).await })
+        tokio::spawn(async move {
+            api.logs("p", &LogParams { follow: true, ..LogParams::default() }).await
+        })
     };
     cluster.runtime.finish(&id, Outcome::Code(0));
     assert_eq!(followed.await.unwrap().unwrap(), "3.14\n");
@@ -311,7 +411,9 @@ async fn deletion_sends_sigterm_then_sigkill_then_cleans_up() {
     let mut cluster = TestCluster::new().await;
     cluster.runtime.script_default(Behaviour::run_forever().ignores_term());
     cluster.start_agent();
-    let pod = cluster.create("stubborn", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1})).await;
+    let pod = cluster
+        .create("stubborn", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1}))
+        .await;
     cluster.wait_for("stubborn", has_phase("Running")).await;
     cluster.api().delete("stubborn", &DeleteParams::default()).await.unwrap();
     cluster.wait_for("stubborn", has_phase("Failed")).await;
@@ -326,9 +428,13 @@ async fn deletion_sends_sigterm_then_sigkill_then_cleans_up() {
 async fn reports_container_that_survives_sigkill() {
     let mut cluster = TestCluster::new().await;
     let mut reasons = cluster.reasons();
-    cluster.runtime.script_default(Behaviour::run_forever().ignores_term().with_kill_delay(crate::limits::KILL_TIMEOUT * 100));
+    cluster.runtime.script_default(
+        Behaviour::run_forever().ignores_term().with_kill_delay(crate::limits::KILL_TIMEOUT * 100),
+    );
     cluster.start_agent();
-    cluster.create("stuck", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0})).await;
+    cluster
+        .create("stuck", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0}))
+        .await;
     cluster.wait_for("stuck", has_phase("Running")).await;
     cluster.api().delete("stuck", &DeleteParams::default().grace_period(1)).await.unwrap();
     while cluster.runtime.signals().iter().all(|(_, signal)| *signal != libc::SIGKILL) {
@@ -377,8 +483,17 @@ async fn log_termination_message_survives_agent_restart() {
     let mut cluster = TestCluster::new().await;
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
-    let container = |name: &str| json!({"name": name, "image": "busybox", "terminationMessagePolicy": "FallbackToLogsOnError"});
-    cluster.create("talks", json!({"restartPolicy": "Never", "containers": [container("ends"), container("stays")]})).await;
+    let container = |name: &str| {
+        json!({
+            "name": name,
+            "image": "busybox",
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+        })
+    };
+    cluster.create(
+        "talks",
+        json!({"restartPolicy": "Never", "containers": [container("ends"), container("stays")]})
+    ).await;
     let pod = cluster.wait_for("talks", has_phase("Running")).await;
     let id = |name: &str| format!("{}_{name}_0", pod.metadata.uid.as_deref().unwrap());
     cluster.stop_agent().await;
@@ -402,7 +517,9 @@ async fn log_termination_message_survives_agent_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failures_restart_in_place_and_back_off() {
     let mut cluster = TestCluster::new().await;
-    cluster.runtime.script_default(Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(1)));
+    cluster
+        .runtime
+        .script_default(Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(1)));
     cluster.start_agent();
     cluster.create("again", json!({"restartPolicy": "OnFailure"})).await;
     let pod = cluster.wait_for("again", is_waiting("CrashLoopBackOff")).await;
@@ -422,12 +539,29 @@ async fn reports_and_retries_missing_dependencies() {
         json!({"restartPolicy": "Never", "containers": [container]})
     };
     let cases = [
-        ("never", json!({"image": "absent", "imagePullPolicy": "Never"}), "ErrImageNeverPull", "pull policy of Never"),
-        ("invalid", json!({"image": "not/A/Name:::"}), "InvalidImageName", "couldn't parse image name"),
-        ("root", json!({"securityContext": {"runAsNonRoot": true}}), "CreateContainerConfigError", "will run as root"),
+        (
+            "never",
+            json!({"image": "absent", "imagePullPolicy": "Never"}),
+            "ErrImageNeverPull",
+            "pull policy of Never",
+        ),
+        (
+            "invalid",
+            json!({"image": "not/A/Name:::"}),
+            "InvalidImageName",
+            "couldn't parse image name",
+        ),
+        (
+            "root",
+            json!({"securityContext": {"runAsNonRoot": true}}),
+            "CreateContainerConfigError",
+            "will run as root",
+        ),
         (
             "secret",
-            json!({"env": [{"name": "V", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]}),
+            json!({
+                "env": [{"name": "V", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}],
+            }),
             "CreateContainerConfigError",
             "secret \"s\" not found",
         ),
@@ -435,23 +569,40 @@ async fn reports_and_retries_missing_dependencies() {
     for (name, extra, reason, message) in cases {
         cluster.create(name, container(extra)).await;
         let pod = cluster.wait_for(name, is_waiting(reason)).await;
-        assert!(state(&pod)["state"]["waiting"]["message"].as_str().unwrap().contains(message), "{}", state(&pod));
+        assert!(
+            state(&pod)["state"]["waiting"]["message"].as_str().unwrap().contains(message),
+            "{}",
+            state(&pod)
+        );
         assert_eq!(phase(&pod), "Pending");
     }
     assert!(cluster.runtime.starts().is_empty());
     // A corrected image is tried immediately.
     let corrected = json!({"spec": {"containers": [{"name": "main", "image": "busybox"}]}});
-    cluster.api().patch("invalid", &PatchParams::default(), &Patch::Strategic(corrected)).await.unwrap();
+    cluster
+        .api()
+        .patch("invalid", &PatchParams::default(), &Patch::Strategic(corrected))
+        .await
+        .unwrap();
     cluster.wait_for("invalid", has_phase("Succeeded")).await;
     // An agent restart retries waiting Pods immediately.
     cluster.stop_agent().await;
-    let secret: Secret = piecework_codec::from_value(json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}})).unwrap();
-    Api::<Secret>::namespaced(cluster.client.clone(), NAMESPACE).create(&PostParams::default(), &secret).await.unwrap();
+    let secret: Secret =
+        piecework_codec::from_value(json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}}))
+            .unwrap();
+    Api::<Secret>::namespaced(cluster.client.clone(), NAMESPACE)
+        .create(&PostParams::default(), &secret)
+        .await
+        .unwrap();
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
     let pod = cluster.wait_for("secret", has_phase("Running")).await;
-    let specification = cluster.runtime.spec(&format!("{}_main_0", pod.metadata.uid.as_deref().unwrap())).unwrap();
-    assert_eq!(specification.env, [("PATH".to_owned(), "/bin".to_owned()), ("V".to_owned(), "v".to_owned())]);
+    let specification =
+        cluster.runtime.spec(&format!("{}_main_0", pod.metadata.uid.as_deref().unwrap())).unwrap();
+    assert_eq!(
+        specification.env,
+        [("PATH".to_owned(), "/bin".to_owned()), ("V".to_owned(), "v".to_owned())]
+    );
     cluster.stop_agent().await;
 }
 
@@ -462,9 +613,18 @@ async fn container_restarts_after_volume_source_is_deleted() {
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
     cluster.create_config_map("gone").await;
-    let container = json!({"name": "main", "image": "busybox", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let container = json!({
+        "name": "main",
+        "image": "busybox",
+        "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+    });
     let volume = json!({"name": "v", "configMap": {"name": "gone"}});
-    cluster.create("again", json!({"restartPolicy": "OnFailure", "containers": [container], "volumes": [volume]})).await;
+    cluster
+        .create(
+            "again",
+            json!({"restartPolicy": "OnFailure", "containers": [container], "volumes": [volume]}),
+        )
+        .await;
     let pod = cluster.wait_for("again", has_phase("Running")).await;
     cluster.config_maps().delete("gone", &DeleteParams::default()).await.unwrap();
     cluster.stop_agent().await;
@@ -472,7 +632,11 @@ async fn container_restarts_after_volume_source_is_deleted() {
     cluster.runtime.finish(&id(0), Outcome::Code(1));
 
     cluster.start_agent();
-    cluster.wait_for("again", |pod| state(pod)["restartCount"] == 1 && state(pod)["state"]["running"].is_object()).await;
+    cluster
+        .wait_for("again", |pod| {
+            state(pod)["restartCount"] == 1 && state(pod)["state"]["running"].is_object()
+        })
+        .await;
     let mounts = cluster.runtime.spec(&id(1)).unwrap().mounts;
     let mount = mounts.iter().find(|mount| mount.target == "/v").unwrap();
     assert_eq!(std::fs::read_to_string(mount.source.join("k")).unwrap(), "v");
@@ -487,13 +651,28 @@ async fn containers_wait_for_all_pod_volumes() {
     let mut reasons = cluster.reasons();
     cluster.start_agent();
     let early = json!({"name": "early", "image": "busybox"});
-    let late = json!({"name": "late", "image": "busybox", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let late = json!({
+        "name": "late",
+        "image": "busybox",
+        "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+    });
     let volume = json!({"name": "v", "configMap": {"name": "late"}});
-    cluster.create("p", json!({"restartPolicy": "Never", "initContainers": [early], "containers": [late], "volumes": [volume]})).await;
+    cluster
+        .create(
+            "p",
+            json!({
+                "restartPolicy": "Never",
+                "initContainers": [early],
+                "containers": [late],
+                "volumes": [volume],
+            }),
+        )
+        .await;
     while reasons.recv().await.unwrap() != "FailedMount" {}
     cluster.stop_agent().await;
     assert!(cluster.runtime.starts().is_empty());
-    let missing = "FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"late\" not found";
+    let missing =
+        "FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"late\" not found";
     assert!(cluster.events("p").await.iter().any(|event| event == missing));
 
     // An agent restart retries waiting Pods immediately.
@@ -510,9 +689,18 @@ async fn image_pull_waits_for_volumes() {
     let mut cluster = TestCluster::new().await;
     let mut reasons = cluster.reasons();
     cluster.start_agent();
-    let container = json!({"name": "main", "image": "registry.invalid/absent", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let container = json!({
+        "name": "main",
+        "image": "registry.invalid/absent",
+        "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+    });
     let volume = json!({"name": "v", "configMap": {"name": "late"}});
-    cluster.create("p", json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]})).await;
+    cluster
+        .create(
+            "p",
+            json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]}),
+        )
+        .await;
     assert_eq!(reasons.recv().await.unwrap(), "FailedMount");
     cluster.create_config_map("late").await;
     while reasons.recv().await.unwrap() != "Pulling" {}
@@ -528,25 +716,51 @@ async fn claim_mounts_only_its_bound_volume() {
     let volumes = Api::<PersistentVolume>::all(cluster.client.clone());
     let claims = Api::<PersistentVolumeClaim>::namespaced(cluster.client.clone(), NAMESPACE);
     let (size, modes) = (json!({"storage": "1Gi"}), json!(["ReadWriteOnce"]));
-    let volume = json!({"metadata": {"name": "payroll"}, "spec": {
-        "capacity": size, "accessModes": modes, "hostPath": {"path": cluster.directory.path().join("payroll")},
-        "claimRef": {"namespace": "other", "name": "data", "uid": "1"},
-    }});
-    volumes.create(&PostParams::default(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
-    let spec = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": "payroll"});
-    let claim = piecework_codec::from_value(json!({"metadata": {"name": "mine"}, "spec": spec})).unwrap();
+    let volume = json!({
+        "metadata": {"name": "payroll"},
+        "spec": {
+            "capacity": size,
+            "accessModes": modes,
+            "hostPath": {"path": cluster.directory.path().join("payroll")},
+            "claimRef": {"namespace": "other", "name": "data", "uid": "1"},
+        },
+    });
+    volumes
+        .create(&PostParams::default(), &piecework_codec::from_value(volume).unwrap())
+        .await
+        .unwrap();
+    let spec =
+        json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": "payroll"});
+    let claim =
+        piecework_codec::from_value(json!({"metadata": {"name": "mine"}, "spec": spec})).unwrap();
     let claim = claims.create(&PostParams::default(), &claim).await.unwrap();
     cluster.start_agent();
-    let container = json!({"name": "main", "image": "busybox", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let container = json!({
+        "name": "main",
+        "image": "busybox",
+        "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+    });
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "mine"}});
-    cluster.create("p", json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]})).await;
+    cluster
+        .create(
+            "p",
+            json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]}),
+        )
+        .await;
     while reasons.recv().await.unwrap() != "FailedMount" {}
     cluster.stop_agent().await;
     assert!(cluster.runtime.starts().is_empty());
     let events = cluster.events("p").await;
-    assert!(events.iter().any(|event| event.ends_with(": error processing PVC default/mine: PVC is not bound")), "{events:#?}");
+    assert!(
+        events
+            .iter()
+            .any(|event| event.ends_with(": error processing PVC default/mine: PVC is not bound")),
+        "{events:#?}"
+    );
 
-    let bound = json!({"spec": {"claimRef": {"namespace": NAMESPACE, "name": "mine", "uid": claim.metadata.uid}}});
+    let bound = json!({
+        "spec": {"claimRef": {"namespace": NAMESPACE, "name": "mine", "uid": claim.metadata.uid}},
+    });
     volumes.patch("payroll", &PatchParams::default(), &Patch::Merge(bound)).await.unwrap();
     let status = json!({"status": {"phase": "Bound"}});
     claims.patch_status("mine", &PatchParams::default(), &Patch::Merge(status)).await.unwrap();

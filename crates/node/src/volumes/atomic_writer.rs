@@ -3,16 +3,22 @@
 //! Files live in a numbered directory behind the `..data` symlink, and each top-level entry links
 //! through `..data`. Swapping that symlink means that readers always see one complete version.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::io::{self, ErrorKind, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{PermissionsExt, fchown, symlink};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, ErrorKind, Write},
+    os::{
+        fd::{AsFd, BorrowedFd, OwnedFd},
+        unix::fs::{PermissionsExt, fchown, symlink},
+    },
+    path::{Path, PathBuf},
+};
 
 use piecework_fs::remove_tree;
-use rustix::fs::{CWD, Mode, OFlags, fchmod, mkdirat, openat, symlinkat};
-use rustix::io::Errno;
+use rustix::{
+    fs::{CWD, Mode, OFlags, fchmod, mkdirat, openat, symlinkat},
+    io::Errno,
+};
 
 use super::setup::GROUP_DIRECTORY_MODE;
 use crate::resolve::volumes::File;
@@ -40,7 +46,12 @@ pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> 
         // An interrupted write or a full disk may have left links missing.
         return sync_links(path, files);
     }
-    let version = current.as_deref().and_then(Path::to_str).and_then(|name| name.strip_prefix("..")?.parse::<u64>().ok()).unwrap_or(0) + 1;
+    let version = current
+        .as_deref()
+        .and_then(Path::to_str)
+        .and_then(|name| name.strip_prefix("..")?.parse::<u64>().ok())
+        .unwrap_or(0)
+        + 1;
     let name = format!("..{version}");
     let new = path.join(&name);
     // Remove leftovers of an interrupted write.
@@ -79,12 +90,22 @@ pub(super) fn remove_from_first(path: &Path, file: &File) -> io::Result<()> {
 
 /// Writes a file in place of one removed by `remove_from_first`.
 pub(super) fn add_to_first(path: &Path, file: &File, group: Option<u32>) -> io::Result<()> {
-    let version = openat(CWD, path.join(FIRST), OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let version = openat(
+        CWD,
+        path.join(FIRST),
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     write_file(version.as_fd(), file, group)
 }
 
 /// Creates a version directory with the files.
-fn write_version(parent: BorrowedFd<'_>, name: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+fn write_version(
+    parent: BorrowedFd<'_>,
+    name: &Path,
+    files: &[File],
+    group: Option<u32>,
+) -> io::Result<()> {
     mkdirat(parent, name, Mode::RWXU)?;
     let version = open_directory(parent, name, group)?;
     files.iter().try_for_each(|file| write_file(version.as_fd(), file, group))
@@ -98,7 +119,10 @@ pub fn read(path: &Path, file: &str) -> Option<Vec<u8>> {
 /// Returns the names of the volumes under `volumes` that have been written.
 pub fn list_written(volumes: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(volumes).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.path().join(DATA).exists()).filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    entries
+        .filter(|entry| entry.path().join(DATA).exists())
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect()
 }
 
 /// Creates an empty file to mount over. It does not count as a change of the volume's content.
@@ -114,7 +138,10 @@ pub(super) fn create_directory(path: &Path, group: Option<u32>) -> io::Result<()
 /// Opens a new directory and sets its mode and group.
 fn open_directory(parent: BorrowedFd<'_>, name: &Path, group: Option<u32>) -> io::Result<OwnedFd> {
     let directory = openat(parent, name, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    fchmod(&directory, Mode::from(if group.is_some() { GROUP_DIRECTORY_MODE } else { DIRECTORY_MODE }))?;
+    fchmod(
+        &directory,
+        Mode::from(if group.is_some() { GROUP_DIRECTORY_MODE } else { DIRECTORY_MODE }),
+    )?;
     if group.is_some() {
         fchown(&directory, None, group)?;
     }
@@ -129,7 +156,8 @@ fn is_up_to_date(directory: &Path, files: &[File], group: Option<u32>) -> bool {
     let same = |file: &File| {
         let path = directory.join(&file.path);
         let existing = fs::metadata(&path).map(|metadata| metadata.permissions().mode() & 0o777);
-        existing.is_ok_and(|existing| existing == mode(file, group)) && fs::read(&path).is_ok_and(|content| content == file.content)
+        existing.is_ok_and(|existing| existing == mode(file, group))
+            && fs::read(&path).is_ok_and(|content| content == file.content)
     };
     count_files(directory).is_ok_and(|count| count == files.len()) && files.iter().all(same)
 }
@@ -175,7 +203,11 @@ fn write_file(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io:
 }
 
 fn top_level_entries(files: &[File]) -> BTreeSet<PathBuf> {
-    files.iter().filter_map(|file| file.path.components().next()).map(|first| PathBuf::from(first.as_os_str())).collect()
+    files
+        .iter()
+        .filter_map(|file| file.path.components().next())
+        .map(|first| PathBuf::from(first.as_os_str()))
+        .collect()
 }
 
 /// Creates a symlink for each top-level entry and removes stale ones. Other entries are mount
@@ -191,7 +223,10 @@ fn sync_links(path: &Path, files: &[File]) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let name = PathBuf::from(entry.file_name());
-        if entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..") && !desired.contains(&name) {
+        if entry.file_type()?.is_symlink()
+            && !name.to_string_lossy().starts_with("..")
+            && !desired.contains(&name)
+        {
             remove(&path.join(&name))?;
         }
     }
@@ -221,14 +256,22 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("u/v");
         let names = || {
-            let mut names: Vec<String> =
-                fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+            let mut names: Vec<String> = fs::read_dir(&path)
+                .unwrap()
+                .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+                .collect();
             names.sort();
             names.join(" ")
         };
         write(&path, &[file("a", "1"), file("d/b", "2")], None).unwrap();
         assert_eq!(names(), "..1 ..data a d");
-        assert_eq!((fs::read_to_string(path.join("a")).unwrap(), fs::read_to_string(path.join("d/b")).unwrap()), ("1".into(), "2".into()));
+        assert_eq!(
+            (
+                fs::read_to_string(path.join("a")).unwrap(),
+                fs::read_to_string(path.join("d/b")).unwrap()
+            ),
+            ("1".into(), "2".into())
+        );
         assert_eq!(fs::metadata(path.join("a")).unwrap().permissions().mode() & 0o777, 0o440);
         assert_eq!(read(&path, "a").unwrap(), b"1");
         // An open file keeps its old content across an update.
@@ -253,6 +296,10 @@ mod tests {
         symlink("..2", path.join("..data_tmp")).unwrap();
         write(&path, &[file("a", "2")], None).unwrap();
         assert_eq!(fs::read_to_string(path.join("a")).unwrap(), "2");
-        assert!(!path.join("..2/half").exists() && !path.join("..data_tmp").exists() && !path.join("..1").exists());
+        assert!(
+            !path.join("..2/half").exists()
+                && !path.join("..data_tmp").exists()
+                && !path.join("..1").exists()
+        );
     }
 }

@@ -3,41 +3,51 @@
 //! Containers write these files, so paths cannot leave the volume, only regular files are opened,
 //! and errors never quote the content.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read},
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+};
 
 use k8s_openapi::api::core::v1::{Container, FileKeySelector};
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
-use crate::host::disk;
-use crate::limits::MAX_ARGUMENTS_BYTES;
-use crate::resolve::sources::FileKey;
+use crate::{host::disk, limits::MAX_ARGUMENTS_BYTES, resolve::sources::FileKey};
 
 /// Returns the value of every `fileKeyRef` of the container whose file and key exist. `volumes` is
 /// the directory that holds the Pod's `emptyDir` volumes.
 ///
 /// # Errors
 /// A file is unreadable, malformed or too large.
-pub async fn read_values(container: &Container, volumes: PathBuf) -> Result<BTreeMap<FileKey, String>, String> {
+pub async fn read_values(
+    container: &Container,
+    volumes: PathBuf,
+) -> Result<BTreeMap<FileKey, String>, String> {
     let variables = container.env.iter().flatten();
-    let selectors: Vec<FileKeySelector> = variables.filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.clone()).collect();
+    let selectors: Vec<FileKeySelector> = variables
+        .filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.clone())
+        .collect();
     if selectors.is_empty() {
         return Ok(BTreeMap::new());
     }
     disk::run_blocking(move || read_selected(&selectors, &volumes)).await?
 }
 
-fn read_selected(selectors: &[FileKeySelector], volumes: &Path) -> Result<BTreeMap<FileKey, String>, String> {
+fn read_selected(
+    selectors: &[FileKeySelector],
+    volumes: &Path,
+) -> Result<BTreeMap<FileKey, String>, String> {
     let mut files: BTreeMap<(&str, &str), Vec<&FileKeySelector>> = BTreeMap::new();
     for selector in selectors {
         files.entry((&selector.volume_name, &selector.path)).or_default().push(selector);
     }
     let (mut values, mut budget) = (BTreeMap::new(), MAX_ARGUMENTS_BYTES);
     for ((volume, path), selectors) in files {
-        let describe = |reason: String| format!("failed to read env file {path:?} of volume {volume:?}: {reason}");
+        let describe = |reason: String| {
+            format!("failed to read env file {path:?} of volume {volume:?}: {reason}")
+        };
         let bytes = match read_beneath(&volumes.join(volume), path, budget) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             result => result.map_err(|error| describe(error.to_string()))?,
@@ -46,7 +56,11 @@ fn read_selected(selectors: &[FileKeySelector], volumes: &Path) -> Result<BTreeM
         let text = String::from_utf8_lossy(&bytes);
         let mut variables = parse(&text).map_err(|reason| describe(reason.to_owned()))?;
         for selector in selectors {
-            values.extend(variables.remove(selector.key.as_str()).map(|value| (FileKey::from(selector), value.to_owned())));
+            values.extend(
+                variables
+                    .remove(selector.key.as_str())
+                    .map(|value| (FileKey::from(selector), value.to_owned())),
+            );
         }
     }
     Ok(values)
@@ -56,14 +70,24 @@ fn read_beneath(volume: &Path, path: &str, max_bytes: usize) -> io::Result<Vec<u
     // O_PATH, because opening a FIFO would block and opening a device has side effects.
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let volume = open(volume, flags, Mode::empty())?;
-    let handle = File::from(openat2(volume, path, flags, Mode::empty(), ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV)?);
+    let handle = File::from(openat2(
+        volume,
+        path,
+        flags,
+        Mode::empty(),
+        ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV,
+    )?);
     if !handle.metadata()?.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
     let mut bytes = Vec::new();
-    File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))?.take(max_bytes as u64 + 1).read_to_end(&mut bytes)?;
+    File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))?
+        .take(max_bytes as u64 + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() > max_bytes {
-        return Err(io::Error::other(format!("the env files of one container exceed {MAX_ARGUMENTS_BYTES} bytes")));
+        return Err(io::Error::other(format!(
+            "the env files of one container exceed {MAX_ARGUMENTS_BYTES} bytes"
+        )));
     }
     Ok(bytes)
 }
@@ -77,7 +101,8 @@ fn parse(mut text: &str) -> Result<BTreeMap<&str, &str>, &'static str> {
         text = text.trim_start();
         let Some(line) = text.lines().next() else { return Ok(variables) };
         if !line.starts_with('#') {
-            let (key, mut value) = line.split_once('=').ok_or("expected KEY='value' on every line")?;
+            let (key, mut value) =
+                line.split_once('=').ok_or("expected KEY='value' on every line")?;
             if let Some(quoted) = text[key.len()..].strip_prefix("='") {
                 (value, text) = quoted.split_once('\'').ok_or("a single quote is not closed")?;
                 let trailer = text.lines().next().unwrap_or_default().trim();
@@ -97,8 +122,13 @@ mod tests {
 
     #[test]
     fn values_are_literal() {
-        let parsed = parse("# it's a comment\n\n A='$HOME \\n' # note\nB='1\nC=2'\nD=a=b\nA='again'\nE=").unwrap();
-        assert_eq!(Vec::from_iter(parsed), [("A", "$HOME \\n"), ("B", "1\nC=2"), ("D", "a=b"), ("E", "")]);
+        let parsed =
+            parse("# it's a comment\n\n A='$HOME \\n' # note\nB='1\nC=2'\nD=a=b\nA='again'\nE=")
+                .unwrap();
+        assert_eq!(
+            Vec::from_iter(parsed),
+            [("A", "$HOME \\n"), ("B", "1\nC=2"), ("D", "a=b"), ("E", "")]
+        );
         for malformed in ["A", "A='open", "A='a'b"] {
             assert!(parse(malformed).is_err(), "{malformed}");
         }

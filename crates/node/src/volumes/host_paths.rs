@@ -3,16 +3,21 @@
 //! A dead NFS or FUSE server blocks every thread that touches it, so each path is probed on one
 //! dedicated thread instead of the shared blocking pool.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::SetOnce;
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::SetOnce,
+};
 
-use crate::limits::{HOST_PATH_TIMEOUT, MAX_PENDING_HOST_PATHS};
-use crate::resolve::ResolveError;
-use crate::resolve::volumes::Preparation;
+use crate::{
+    limits::{HOST_PATH_TIMEOUT, MAX_PENDING_HOST_PATHS},
+    resolve::{ResolveError, volumes::Preparation},
+};
 
 /// In-flight probes by path, each with its completion signal. Clones share state.
 #[derive(Clone, Default)]
@@ -24,20 +29,31 @@ impl HostPaths {
     /// # Errors
     ///
     /// Fails if a path does not respond within `HOST_PATH_TIMEOUT` or too many probes are pending.
-    pub async fn check_responsive(&self, preparations: &[(String, Preparation)]) -> Result<(), ResolveError> {
+    pub async fn check_responsive(
+        &self,
+        preparations: &[(String, Preparation)],
+    ) -> Result<(), ResolveError> {
         // Skip this in simulations, where other threads would be nondeterministic.
         if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
             return Ok(());
         }
         for (volume, preparation) in preparations {
-            if let Preparation::HostPath { path, .. } | Preparation::Shared { path, .. } = preparation {
-                self.check_path(path, |path| drop(path.metadata())).await.map_err(|reason| ResolveError::set_up(volume, reason))?;
+            if let Preparation::HostPath { path, .. } | Preparation::Shared { path, .. } =
+                preparation
+            {
+                self.check_path(path, |path| drop(path.metadata()))
+                    .await
+                    .map_err(|reason| ResolveError::set_up(volume, reason))?;
             }
         }
         Ok(())
     }
 
-    async fn check_path(&self, path: &Path, probe: impl FnOnce(&Path) + Send + 'static) -> Result<(), String> {
+    async fn check_path(
+        &self,
+        path: &Path,
+        probe: impl FnOnce(&Path) + Send + 'static,
+    ) -> Result<(), String> {
         let Some(done) = self.start_probe(path, probe)? else { return Ok(()) };
         match tokio::time::timeout(HOST_PATH_TIMEOUT, done.wait()).await {
             Ok(()) => Ok(()),
@@ -47,13 +63,20 @@ impl HostPaths {
 
     /// Starts or joins a probe. Returns `None` if no thread can be spawned, which should not block
     /// the Pod.
-    fn start_probe(&self, path: &Path, probe: impl FnOnce(&Path) + Send + 'static) -> Result<Option<Arc<SetOnce<()>>>, String> {
+    fn start_probe(
+        &self,
+        path: &Path,
+        probe: impl FnOnce(&Path) + Send + 'static,
+    ) -> Result<Option<Arc<SetOnce<()>>>, String> {
         let mut pending = self.lock();
         if let Some(done) = pending.get(path) {
             return Ok(Some(Arc::clone(done)));
         }
         if pending.len() >= MAX_PENDING_HOST_PATHS {
-            return Err(format!("cannot check {} while {MAX_PENDING_HOST_PATHS} other paths are not responding", path.display()));
+            return Err(format!(
+                "cannot check {} while {MAX_PENDING_HOST_PATHS} other paths are not responding",
+                path.display()
+            ));
         }
         let (shared, owned_path) = (self.clone(), path.to_owned());
         let work = move || {
@@ -83,11 +106,22 @@ mod tests {
         let (paths, dead) = (HostPaths::default(), Path::new("/dead"));
         let hang = |_: &Path| drop(SERVER.blocking_read());
         let outage = SERVER.write().await;
-        assert_eq!(paths.check_path(dead, hang).await.unwrap_err(), "the filesystem of /dead is not responding");
+        assert_eq!(
+            paths.check_path(dead, hang).await.unwrap_err(),
+            "the filesystem of /dead is not responding"
+        );
         assert!(paths.check_path(dead, |_| ()).await.is_err(), "joins the pending probe");
         paths.start_probe(Path::new("/well"), |_| ()).unwrap().unwrap().wait().await;
-        let probes: Vec<_> = (1..MAX_PENDING_HOST_PATHS).map(|number| paths.start_probe(&dead.join(number.to_string()), hang).unwrap()).collect();
-        assert!(paths.check_path(Path::new("/well"), |_| ()).await.unwrap_err().contains("other paths are not responding"));
+        let probes: Vec<_> = (1..MAX_PENDING_HOST_PATHS)
+            .map(|number| paths.start_probe(&dead.join(number.to_string()), hang).unwrap())
+            .collect();
+        assert!(
+            paths
+                .check_path(Path::new("/well"), |_| ())
+                .await
+                .unwrap_err()
+                .contains("other paths are not responding")
+        );
         drop(outage);
         for done in probes {
             done.unwrap().wait().await;

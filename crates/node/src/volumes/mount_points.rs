@@ -3,15 +3,16 @@
 //!
 //! Container-writable volumes are left alone, since their symlinks could point anywhere.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io;
-use std::path::{Component, Path};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Component, Path},
+};
 
 use piecework_runtime::Mount;
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
-use super::atomic_writer::{create_placeholder, create_directory};
+use super::atomic_writer::{create_directory, create_placeholder};
 
 /// Creates the nested mount points for `mounts`. `files` is the root of the Pod's API-backed
 /// volumes.
@@ -22,9 +23,14 @@ use super::atomic_writer::{create_placeholder, create_directory};
 pub fn create(mounts: &[Mount], files: &Path) -> io::Result<()> {
     // Longer targets cannot be mounted, and searching their ancestors would be quadratic.
     let mountable = mounts.iter().filter(|mount| mount.target.len() < libc::PATH_MAX as usize);
-    let by_target: BTreeMap<&Path, &Mount> = mountable.map(|mount| (Path::new(&mount.target), mount)).collect();
+    let by_target: BTreeMap<&Path, &Mount> =
+        mountable.map(|mount| (Path::new(&mount.target), mount)).collect();
     for (target, inner) in &by_target {
-        let Some((ancestor, outer)) = target.ancestors().skip(1).find_map(|ancestor| by_target.get_key_value(ancestor)) else { continue };
+        let Some((ancestor, outer)) =
+            target.ancestors().skip(1).find_map(|ancestor| by_target.get_key_value(ancestor))
+        else {
+            continue;
+        };
         let Ok(relative) = target.strip_prefix(ancestor) else { continue };
         let relative = Path::new(outer.sub_path.as_deref().unwrap_or_default()).join(relative);
         let from_api = outer.pod_private && outer.source.starts_with(files);
@@ -43,7 +49,9 @@ fn create_mount_point(volume: &Path, relative: &Path, inner: &Mount) -> io::Resu
             Ok(entry) if entry.is_dir() => {}
             // A directory created from the volume's items. As on a kubelet, the mount is lost when
             // they change.
-            Ok(_) if current.is_dir() && fs::canonicalize(&current)?.starts_with(fs::canonicalize(volume)?) => {}
+            Ok(_)
+                if current.is_dir()
+                    && fs::canonicalize(&current)?.starts_with(fs::canonicalize(volume)?) => {}
             Ok(_) => break,
             Err(_) if current == end && is_file(inner) => create_placeholder(&current)?,
             Err(_) => create_directory(&current, None)?,
@@ -58,7 +66,8 @@ fn is_file(mount: &Mount) -> bool {
     let Some(part) = &mount.sub_path else { return !mount.source.is_dir() };
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let Ok(volume) = open(&mount.source, flags, Mode::empty()) else { return false };
-    let entry = openat2(volume, part.as_str(), flags, Mode::empty(), ResolveFlags::BENEATH).map(fs::File::from);
+    let entry = openat2(volume, part.as_str(), flags, Mode::empty(), ResolveFlags::BENEATH)
+        .map(fs::File::from);
     entry.is_ok_and(|entry| entry.metadata().is_ok_and(|entry| !entry.is_dir()))
 }
 
@@ -66,8 +75,7 @@ fn is_file(mount: &Mount) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::resolve::volumes::File;
-    use crate::volumes::atomic_writer;
+    use crate::{resolve::volumes::File, volumes::atomic_writer};
 
     #[test]
     fn mount_points_in_api_volumes_survive_refresh() {
@@ -75,7 +83,12 @@ mod tests {
         let (files, scratch) = (top.path().join("files"), top.path().join("scratch"));
         let (config, secret) = (files.join("config"), files.join("secret"));
         let write = |volume: &Path, content: &str| {
-            atomic_writer::write(volume, &[File { path: "key".into(), content: content.into(), mode: 0o644, owner: None }], None).unwrap();
+            atomic_writer::write(
+                volume,
+                &[File { path: "key".into(), content: content.into(), mode: 0o644, owner: None }],
+                None,
+            )
+            .unwrap();
         };
         write(&config, "1");
         write(&secret, "1");
@@ -100,7 +113,11 @@ mod tests {
         create(&mounts, &files).unwrap();
         assert_eq!(fs::read_to_string(config.join("key")).unwrap(), "1");
         write(&config, "2");
-        assert!(config.join("cache/deep").is_dir() && config.join("password").is_file() && config.join("spy").is_dir());
+        assert!(
+            config.join("cache/deep").is_dir()
+                && config.join("password").is_file()
+                && config.join("spy").is_dir()
+        );
         assert!(!scratch.join("tls").exists() && !files.join("out").exists());
     }
 
@@ -108,10 +125,20 @@ mod tests {
     fn a_mount_point_among_the_items_survives_a_refresh_without_changes() {
         let files = tempfile::tempdir().unwrap();
         let config = files.path().join("config");
-        let items = [File { path: "conf.d/key".into(), content: "1".into(), mode: 0o644, owner: None }];
+        let items =
+            [File { path: "conf.d/key".into(), content: "1".into(), mode: 0o644, owner: None }];
         atomic_writer::write(&config, &items, None).unwrap();
-        let outer = Mount { source: config.clone(), target: "/app".into(), pod_private: true, ..Mount::default() };
-        let inner = Mount { target: "/app/conf.d/copy".into(), sub_path: Some("conf.d/key".into()), ..outer.clone() };
+        let outer = Mount {
+            source: config.clone(),
+            target: "/app".into(),
+            pod_private: true,
+            ..Mount::default()
+        };
+        let inner = Mount {
+            target: "/app/conf.d/copy".into(),
+            sub_path: Some("conf.d/key".into()),
+            ..outer.clone()
+        };
         create(&[outer, inner], files.path()).unwrap();
         atomic_writer::write(&config, &items, None).unwrap();
         assert!(config.join("conf.d/copy").is_file());

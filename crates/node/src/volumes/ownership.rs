@@ -4,14 +4,20 @@
 //! The walk uses descriptor-relative `O_PATH` handles, so it neither opens files nor follows
 //! symlinks, even ones that a container swaps in concurrently.
 
-use std::fs::{File, Metadata, Permissions};
-use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::{
+    fs::{File, Metadata, Permissions},
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt},
+    },
+    path::Path,
+};
 
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, chownat, openat};
-use rustix::io::Errno;
+use rustix::{
+    fs::{AtFlags, Gid, Mode, OFlags, chownat, openat},
+    io::Errno,
+};
 
 /// Mode bits added to files. Directories also get search permission and setgid.
 const FILE_BITS: u32 = 0o660;
@@ -29,7 +35,12 @@ pub fn apply_fs_group(path: &Path, group: u32, on_mismatch: bool) -> io::Result<
     let mut denied = None;
     ignore_denied(apply_to_tree(path, group, on_mismatch, &mut denied), &mut denied)?;
     if let Some(error) = denied {
-        tracing::warn!(path = %path.display(), group, %error, "failed to apply fsGroup to part of a volume");
+        tracing::warn!(
+            path = %path.display(),
+            group,
+            %error,
+            "failed to apply fsGroup to part of a volume"
+        );
     }
     Ok(())
 }
@@ -39,7 +50,9 @@ pub fn apply_fs_group(path: &Path, group: u32, on_mismatch: bool) -> io::Result<
 fn ignore_denied(result: io::Result<()>, denied: &mut Option<io::Error>) -> io::Result<()> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, Unsupported};
     match result {
-        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | Unsupported) => {
+        Err(error)
+            if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | Unsupported) =>
+        {
             denied.get_or_insert(error);
             Ok(())
         }
@@ -47,7 +60,12 @@ fn ignore_denied(result: io::Result<()>, denied: &mut Option<io::Error>) -> io::
     }
 }
 
-fn apply_to_tree(path: &Path, group: u32, on_mismatch: bool, denied: &mut Option<io::Error>) -> io::Result<()> {
+fn apply_to_tree(
+    path: &Path,
+    group: u32,
+    on_mismatch: bool,
+    denied: &mut Option<io::Error>,
+) -> io::Result<()> {
     // The volume's path is set by an administrator and may be a symlink, which the mount follows
     // too.
     let root = std::fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(path)?;
@@ -63,9 +81,16 @@ fn is_applied(metadata: &Metadata, group: u32) -> bool {
     metadata.gid() == group && metadata.mode() & DIRECTORY_BITS == DIRECTORY_BITS
 }
 
-fn apply_to_children(directory: &File, group: u32, depth: usize, denied: &mut Option<io::Error>) -> io::Result<()> {
+fn apply_to_children(
+    directory: &File,
+    group: u32,
+    depth: usize,
+    denied: &mut Option<io::Error>,
+) -> io::Result<()> {
     if depth > MAX_DEPTH {
-        return Err(io::Error::other(format!("directories are nested more than {MAX_DEPTH} levels deep")));
+        return Err(io::Error::other(format!(
+            "directories are nested more than {MAX_DEPTH} levels deep"
+        )));
     }
     // `/proc/self/fd` refers to the open directory even if it was moved.
     for entry in std::fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
@@ -73,7 +98,12 @@ fn apply_to_children(directory: &File, group: u32, depth: usize, denied: &mut Op
         let name = name.as_os_str();
         // Use `O_PATH`: a container may have created devices or FIFOs, and opening them has side
         // effects.
-        let fd = match openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
+        let fd = match openat(
+            directory,
+            name,
+            OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        ) {
             Ok(fd) => fd,
             // Deleted meanwhile.
             Err(Errno::NOENT) => continue,
@@ -107,7 +137,10 @@ fn set_group_and_mode(handle: &File, group: u32, bits: u32) -> io::Result<()> {
     let mode = (metadata.mode() & 0o7777) | bits;
     if handle.metadata()?.mode() & 0o7777 != mode {
         // `fchmod` does not work on `O_PATH` descriptors.
-        std::fs::set_permissions(format!("/proc/self/fd/{}", handle.as_raw_fd()), Permissions::from_mode(mode))?;
+        std::fs::set_permissions(
+            format!("/proc/self/fd/{}", handle.as_raw_fd()),
+            Permissions::from_mode(mode),
+        )?;
     }
     Ok(())
 }
@@ -119,8 +152,7 @@ fn set_group(handle: &File, group: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::fs;
-    use std::os::unix::fs::symlink;
+    use std::{fs, os::unix::fs::symlink};
 
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
@@ -133,7 +165,14 @@ mod tests {
         let root = volume.path();
         mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         fs::write(root.join("data"), "x").unwrap();
-        mount(None::<&str>, root, None::<&str>, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, None::<&str>).unwrap();
+        mount(
+            None::<&str>,
+            root,
+            None::<&str>,
+            MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY,
+            None::<&str>,
+        )
+        .unwrap();
         let result = apply_fs_group(root, 4321, false);
         let group = fs::metadata(root.join("data")).unwrap().gid();
         umount2(root, MntFlags::MNT_DETACH).unwrap();
@@ -146,7 +185,8 @@ mod tests {
     fn applies_recursively_without_following_symlinks() {
         let outside = tempfile::tempdir().unwrap();
         fs::write(outside.path().join("secret"), "x").unwrap();
-        fs::set_permissions(outside.path().join("secret"), fs::Permissions::from_mode(0o600)).unwrap();
+        fs::set_permissions(outside.path().join("secret"), fs::Permissions::from_mode(0o600))
+            .unwrap();
         let volume = tempfile::tempdir().unwrap();
         let root = volume.path();
         fs::create_dir_all(root.join("d/e")).unwrap();
@@ -166,14 +206,21 @@ mod tests {
         symlink(root, outside.path().join("way")).unwrap();
         apply_fs_group(&outside.path().join("way"), 4321, true).unwrap();
         assert_eq!(gid_and_mode(&root.join("d/e/f")), (4321, 0o760));
-        assert_eq!((gid_and_mode(&root.join("d/e")).0, gid_and_mode(&root.join("d/e")).1 & 0o2770), (4321, 0o2770));
+        assert_eq!(
+            (gid_and_mode(&root.join("d/e")).0, gid_and_mode(&root.join("d/e")).1 & 0o2770),
+            (4321, 0o2770)
+        );
         assert_eq!(gid_and_mode(&root.join("link")).0, 4321);
         assert_eq!(gid_and_mode(&root.join("d/socket")), (4321, 0o660));
         assert_eq!(gid_and_mode(&outside.path().join("secret")), before);
         fs::write(root.join("later"), "x").unwrap();
         fs::set_permissions(root.join("later"), fs::Permissions::from_mode(0o600)).unwrap();
         apply_fs_group(root, 4321, true).unwrap();
-        assert_eq!(gid_and_mode(&root.join("later")), (4321, 0o600), "skipped because the root matches");
+        assert_eq!(
+            gid_and_mode(&root.join("later")),
+            (4321, 0o600),
+            "skipped because the root matches"
+        );
         apply_fs_group(root, 4321, false).unwrap();
         assert_eq!(gid_and_mode(&root.join("later")).1, 0o660);
     }

@@ -1,11 +1,12 @@
 //! Sets up and removes volumes on the host. An existing `emptyDir` is left untouched, so its
 //! contents survive container restarts.
 
-use std::cmp::Reverse;
-use std::fs;
-use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::{
+    cmp::Reverse,
+    fs, io,
+    os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
 
 use k8s_openapi::api::core::v1::PodSpec;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -13,16 +14,18 @@ use piecework_fs::remove_tree;
 use piecework_runtime::mounts;
 
 use super::{atomic_writer, ownership};
-use crate::limits::{MAX_INLINE_FILE_BYTES, MAX_INLINE_FILES};
-use crate::resolve::volumes::{File, HostPathKind, Preparation};
+use crate::{
+    limits::{MAX_INLINE_FILE_BYTES, MAX_INLINE_FILES},
+    resolve::volumes::{File, HostPathKind, Preparation},
+};
 
 /// Directory mode with `fsGroup`. The setgid bit makes new files inherit the group.
 pub(super) const GROUP_DIRECTORY_MODE: u32 = 0o2775;
 
 /// Returns upstream's error message if a `local` volume's path is not a directory.
 pub fn local_volume_error(preparation: &Preparation) -> Option<String> {
-    let (Preparation::Shared { path, kind: HostPathKind::Local, .. } | Preparation::HostPath { path, kind: HostPathKind::Local }) =
-        preparation
+    let (Preparation::Shared { path, kind: HostPathKind::Local, .. }
+    | Preparation::HostPath { path, kind: HostPathKind::Local }) = preparation
     else {
         return None;
     };
@@ -41,26 +44,30 @@ pub fn local_volume_error(preparation: &Preparation) -> Option<String> {
 pub fn prepare(preparation: &Preparation) -> Result<(), String> {
     match preparation {
         Preparation::EmptyDir { path, group, mode, memory } => {
-            create_empty_dir(path, *group, *mode, *memory).map_err(|error| format!("{}: {error}", path.display()))
+            create_empty_dir(path, *group, *mode, *memory)
+                .map_err(|error| format!("{}: {error}", path.display()))
         }
-        Preparation::Files { path, files, group } => {
-            atomic_writer::write(path, files, *group).map_err(|error| format!("{}: {error}", path.display()))
-        }
+        Preparation::Files { path, files, group } => atomic_writer::write(path, files, *group)
+            .map_err(|error| format!("{}: {error}", path.display())),
         Preparation::Kept => Ok(()),
         Preparation::HostPath { path, kind } => prepare_host_path(path, *kind),
         Preparation::Shared { path, kind, group, on_mismatch } => {
             prepare_host_path(path, *kind)?;
             match group {
-                Some(group) => {
-                    ownership::apply_fs_group(path, *group, *on_mismatch).map_err(|error| format!("fsGroup of {}: {error}", path.display()))
-                }
+                Some(group) => ownership::apply_fs_group(path, *group, *on_mismatch)
+                    .map_err(|error| format!("fsGroup of {}: {error}", path.display())),
                 None => Ok(()),
             }
         }
     }
 }
 
-fn create_empty_dir(path: &Path, group: Option<u32>, mode: u32, memory: Option<u64>) -> io::Result<()> {
+fn create_empty_dir(
+    path: &Path,
+    group: Option<u32>,
+    mode: u32,
+    memory: Option<u64>,
+) -> io::Result<()> {
     let mode = if group.is_some() { mode | 0o2070 } else { mode };
     let parent = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(parent)?;
@@ -78,7 +85,8 @@ fn create_empty_dir(path: &Path, group: Option<u32>, mode: u32, memory: Option<u
         return Ok(());
     }
     // Build it under a temporary name, so that a crash cannot leave a half-initialized volume.
-    let temp_dir = path.with_file_name(format!("..{}", path.file_name().unwrap_or_default().to_string_lossy()));
+    let temp_dir = path
+        .with_file_name(format!("..{}", path.file_name().unwrap_or_default().to_string_lossy()));
     fs::create_dir_all(&temp_dir)?;
     set_group(&temp_dir, group)?;
     // Set the mode last: the umask would narrow it, and changing the group clears bits.
@@ -95,7 +103,9 @@ fn unmount_and_remove(path: &Path) -> io::Result<()> {
             _ => return Ok(()),
         };
         // Usually the path itself is a tmpfs, and trying that is cheaper than listing all mounts.
-        if umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_err() && !unmount_below(path)? {
+        if umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_err()
+            && !unmount_below(path)?
+        {
             return Err(error);
         }
     }
@@ -106,15 +116,18 @@ fn unmount_and_remove(path: &Path) -> io::Result<()> {
 fn unmount_below(path: &Path) -> io::Result<bool> {
     // The mount table has canonical paths. Resolve only the parent, since the volume itself may
     // hang.
-    let volume = fs::canonicalize(path.parent().unwrap_or(Path::new("/")))?.join(path.file_name().unwrap_or_default());
-    let mut mount_points: Vec<PathBuf> = mounts::current()?.into_iter().map(|mount| mount.mount_point).collect();
+    let volume = fs::canonicalize(path.parent().unwrap_or(Path::new("/")))?
+        .join(path.file_name().unwrap_or_default());
+    let mut mount_points: Vec<PathBuf> =
+        mounts::current()?.into_iter().map(|mount| mount.mount_point).collect();
     mount_points.retain(|mount_point| mount_point.starts_with(&volume));
     // Unmount the innermost first, so that no path resolves through content that a mount was
     // hiding.
     mount_points.sort_by_key(|mount_point| Reverse(mount_point.components().count()));
     let mut unmounted = false;
     for mount_point in mount_points {
-        unmounted |= umount2(&mount_point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok();
+        unmounted |=
+            umount2(&mount_point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok();
     }
     Ok(unmounted)
 }
@@ -152,13 +165,22 @@ fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), String> {
     let describe = |error: io::Error| format!("hostPath {}: {error}", path.display());
     match kind {
         HostPathKind::Unchecked if existing.is_ok() => Ok(()),
-        // A bind mount needs something to bind; as container engines do, an absent path becomes a directory.
+        // A bind mount needs something to bind; as container engines do, an absent path becomes a
+        // directory.
         HostPathKind::Unchecked => fs::create_dir_all(path).map_err(describe),
-        HostPathKind::DirectoryOrCreate if existing.is_err() => fs::create_dir_all(path).map_err(describe),
-        HostPathKind::DirectoryOrCreate | HostPathKind::Directory | HostPathKind::Local => require(fs::FileType::is_dir, "a directory"),
-        HostPathKind::FileOrCreate if existing.is_err() => {
-            fs::OpenOptions::new().write(true).create_new(true).mode(0o644).open(path).map(drop).map_err(describe)
+        HostPathKind::DirectoryOrCreate if existing.is_err() => {
+            fs::create_dir_all(path).map_err(describe)
         }
+        HostPathKind::DirectoryOrCreate | HostPathKind::Directory | HostPathKind::Local => {
+            require(fs::FileType::is_dir, "a directory")
+        }
+        HostPathKind::FileOrCreate if existing.is_err() => fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o644)
+            .open(path)
+            .map(drop)
+            .map_err(describe),
         HostPathKind::FileOrCreate | HostPathKind::File => require(fs::FileType::is_file, "a file"),
         HostPathKind::Socket => require(FileTypeExt::is_socket, "a socket file"),
         HostPathKind::CharDevice => require(FileTypeExt::is_char_device, "a character device"),
@@ -170,10 +192,14 @@ fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), String> {
 /// as a ServiceAccount's. This must be the Pod's only volume, or another container could hold the
 /// volume lock for long.
 pub fn can_run_inline(spec: &PodSpec, preparations: &[(String, Preparation)]) -> bool {
-    let is_small = |file: &File| file.content.len() <= MAX_INLINE_FILE_BYTES && file.path.components().count() == 1;
+    let is_small = |file: &File| {
+        file.content.len() <= MAX_INLINE_FILE_BYTES && file.path.components().count() == 1
+    };
     match (spec.volumes.as_deref().unwrap_or_default(), preparations) {
         ([], []) => true,
-        ([_], [(_, Preparation::Files { files, .. })]) => files.len() <= MAX_INLINE_FILES && files.iter().all(is_small),
+        ([_], [(_, Preparation::Files { files, .. })]) => {
+            files.len() <= MAX_INLINE_FILES && files.iter().all(is_small)
+        }
         _ => false,
     }
 }
@@ -187,7 +213,8 @@ mod tests {
     fn prepare_is_idempotent() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("u/v");
-        let empty = Preparation::EmptyDir { path: path.clone(), group: None, mode: 0o777, memory: None };
+        let empty =
+            Preparation::EmptyDir { path: path.clone(), group: None, mode: 0o777, memory: None };
         prepare(&empty).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o777);
         fs::write(path.join("kept"), "x").unwrap();
@@ -195,10 +222,21 @@ mod tests {
         assert!(path.join("kept").exists());
 
         let path = root.path().join("u/files");
-        let file = |content: &str| File { path: "a/b".into(), content: content.into(), mode: 0o440, owner: None };
-        prepare(&Preparation::Files { path: path.clone(), files: vec![file("1")], group: None }).unwrap();
-        prepare(&Preparation::Files { path: path.clone(), files: vec![file("2")], group: None }).unwrap();
-        assert_eq!(fs::read_to_string(path.join("a/b")).unwrap(), "2", "API-backed files are updated");
+        let file = |content: &str| File {
+            path: "a/b".into(),
+            content: content.into(),
+            mode: 0o440,
+            owner: None,
+        };
+        prepare(&Preparation::Files { path: path.clone(), files: vec![file("1")], group: None })
+            .unwrap();
+        prepare(&Preparation::Files { path: path.clone(), files: vec![file("2")], group: None })
+            .unwrap();
+        assert_eq!(
+            fs::read_to_string(path.join("a/b")).unwrap(),
+            "2",
+            "API-backed files are updated"
+        );
         assert_eq!(fs::metadata(path.join("a/b")).unwrap().permissions().mode() & 0o7777, 0o440);
     }
 
@@ -207,16 +245,25 @@ mod tests {
     fn tmpfs_volumes_are_size_limited_and_removable() {
         let root = tempfile::tempdir().unwrap();
         let pod = root.path().join("u");
-        let preparation = Preparation::EmptyDir { path: pod.join("v"), group: Some(1234), mode: 0o777, memory: Some(64 << 10) };
+        let preparation = Preparation::EmptyDir {
+            path: pod.join("v"),
+            group: Some(1234),
+            mode: 0o777,
+            memory: Some(64 << 10),
+        };
         prepare(&preparation).unwrap();
         prepare(&preparation).unwrap();
         let existing = fs::metadata(pod.join("v")).unwrap();
         assert_eq!((existing.mode() & 0o7777, existing.gid()), (0o2777, 1234));
         assert_ne!(existing.dev(), fs::metadata(&pod).unwrap().dev());
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        let entry = mounts.lines().find(|line| line.contains(pod.join("v").to_str().unwrap())).unwrap();
+        let entry =
+            mounts.lines().find(|line| line.contains(pod.join("v").to_str().unwrap())).unwrap();
         assert!(entry.contains(" shared:"), "{entry}");
-        assert_eq!(fs::write(pod.join("v/big"), vec![0; 128 << 10]).unwrap_err().raw_os_error(), Some(libc::ENOSPC));
+        assert_eq!(
+            fs::write(pod.join("v/big"), vec![0; 128 << 10]).unwrap_err().raw_os_error(),
+            Some(libc::ENOSPC)
+        );
         fs::create_dir(pod.join("plain")).unwrap();
         remove_all(&pod).unwrap();
         assert!(!pod.exists());
@@ -229,12 +276,19 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (pod, bucket) = (root.path().join("u"), root.path().join("bucket"));
         let volume = pod.join("v");
-        prepare(&Preparation::EmptyDir { path: volume.clone(), group: None, mode: 0o777, memory: None }).unwrap();
+        prepare(&Preparation::EmptyDir {
+            path: volume.clone(),
+            group: None,
+            mode: 0o777,
+            memory: None,
+        })
+        .unwrap();
         fs::create_dir_all(volume.join("a/b")).unwrap();
         fs::create_dir(&bucket).unwrap();
         fs::write(bucket.join("kept"), "x").unwrap();
         // A bind mount from the same filesystem, then a tmpfs on top of it.
-        mount(Some(&bucket), &volume.join("a/b"), None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+        mount(Some(&bucket), &volume.join("a/b"), None::<&str>, MsFlags::MS_BIND, None::<&str>)
+            .unwrap();
         mount(Some("tmpfs"), &volume, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         remove_all(&pod).unwrap();
         assert!(!pod.exists() && bucket.join("kept").exists());
@@ -260,7 +314,11 @@ mod tests {
         ];
         for (name, kind, succeeds) in cases {
             let path = root.path().join(name);
-            assert_eq!(prepare(&Preparation::HostPath { path: path.clone(), kind }).is_ok(), succeeds, "{name} {kind:?}");
+            assert_eq!(
+                prepare(&Preparation::HostPath { path: path.clone(), kind }).is_ok(),
+                succeeds,
+                "{name} {kind:?}"
+            );
             assert_eq!(path.exists(), succeeds || name == "file", "{name} {kind:?}");
         }
     }
@@ -270,8 +328,10 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("disk");
         let error_for = |kind: HostPathKind| {
-            let shared = Preparation::Shared { path: path.clone(), kind, group: None, on_mismatch: false };
-            let errors = [shared, Preparation::HostPath { path: path.clone(), kind }].map(|preparation| local_volume_error(&preparation));
+            let shared =
+                Preparation::Shared { path: path.clone(), kind, group: None, on_mismatch: false };
+            let errors = [shared, Preparation::HostPath { path: path.clone(), kind }]
+                .map(|preparation| local_volume_error(&preparation));
             assert_eq!(errors[0], errors[1]);
             errors[0].clone().map(|text| text.replace(root.path().to_str().unwrap(), ""))
         };

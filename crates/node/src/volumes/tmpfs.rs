@@ -4,14 +4,17 @@
 //! It is mounted only while a Pod or the token pool uses it, so an idle agent leaves no mount
 //! behind. Its contents need not survive a reboot.
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
-use nix::errno::Errno;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::{
+    errno::Errno,
+    mount::{MntFlags, MsFlags, mount, umount2},
+};
 
 use super::setup;
 use crate::host::disk;
@@ -44,7 +47,9 @@ impl Tmpfs {
     /// Fails if mounting or creating the directory fails.
     pub fn create_pod_dir(&self, pod: &Path) -> Result<(), String> {
         let _guard = self.lock();
-        self.mount_once().and_then(|()| fs::create_dir_all(pod)).map_err(|error| format!("{}: {error}", pod.display()))
+        self.mount_once()
+            .and_then(|()| fs::create_dir_all(pod))
+            .map_err(|error| format!("{}: {error}", pod.display()))
     }
 
     /// Removes a Pod's directory if it exists. Returns `true` if the tmpfs is now empty and can be
@@ -55,10 +60,13 @@ impl Tmpfs {
     /// Fails if the directory cannot be removed.
     pub fn remove(&self, pod: &Path) -> io::Result<bool> {
         // The fast path fails if a container left a mount behind.
-        if piecework_fs::remove_tree(pod).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+        if piecework_fs::remove_tree(pod)
+            .is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
+        {
             setup::remove_all(pod)?;
         }
-        Ok(self.enabled && fs::read_dir(&self.directory).is_ok_and(|mut entries| entries.next().is_none()))
+        Ok(self.enabled
+            && fs::read_dir(&self.directory).is_ok_and(|mut entries| entries.next().is_none()))
     }
 
     /// Unmounts the tmpfs if it is empty. May block in the kernel.
@@ -128,7 +136,10 @@ mod tests {
         tmpfs.create_pod_dir(&two).unwrap();
         assert!(tmpfs.is_mounted().unwrap());
         let mount_info = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        let entry = mount_info.lines().find(|line| line.contains(root.path().join("memory").to_str().unwrap())).unwrap();
+        let entry = mount_info
+            .lines()
+            .find(|line| line.contains(root.path().join("memory").to_str().unwrap()))
+            .unwrap();
         assert!(!entry.contains("size="), "{entry}");
         fs::create_dir(one.join("volume")).unwrap();
         fs::write(one.join("volume/file"), "x").unwrap();

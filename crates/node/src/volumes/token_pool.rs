@@ -5,22 +5,23 @@
 //! even after a crash. Volumes are reused only within one ServiceAccount, and only from Pods that
 //! could not have modified or leaked them.
 
-use std::collections::VecDeque;
-use std::ffi::{OsStr, OsString};
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::VecDeque,
+    ffi::{OsStr, OsString},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::sync::Notify;
 
-use super::atomic_writer;
-use super::setup::can_run_inline;
-use super::tmpfs::Tmpfs;
-use crate::limits::{VOLUME_POOL_EXPIRY_INTERVAL, MAX_POOLED_VOLUMES};
-use crate::resolve::volumes::{File, Preparation};
+use super::{atomic_writer, setup::can_run_inline, tmpfs::Tmpfs};
+use crate::{
+    limits::{MAX_POOLED_VOLUMES, VOLUME_POOL_EXPIRY_INTERVAL},
+    resolve::volumes::{File, Preparation},
+};
 
 /// Name prefix of the token volume that API servers add to every Pod.
 const VOLUME_PREFIX: &str = "kube-api-access-";
@@ -50,26 +51,44 @@ impl TokenVolume {
     /// Pod's only container.
     pub fn from_pod(pod: &Pod, preparations: &[(String, Preparation)]) -> Option<Self> {
         let spec = pod.spec.as_ref().filter(|spec| can_run_inline(spec, preparations))?;
-        let ([container], [(_, Preparation::Files { path, files, group })]) = (spec.containers.as_slice(), preparations) else {
+        let ([container], [(_, Preparation::Files { path, files, group })]) =
+            (spec.containers.as_slice(), preparations)
+        else {
             return None;
         };
-        let name = Path::new(path.file_name().filter(|name| name.as_encoded_bytes().starts_with(VOLUME_PREFIX.as_bytes()))?);
-        let is_single_container = spec.init_containers.iter().flatten().count() + spec.ephemeral_containers.iter().flatten().count() == 0;
+        let name = Path::new(
+            path.file_name()
+                .filter(|name| name.as_encoded_bytes().starts_with(VOLUME_PREFIX.as_bytes()))?,
+        );
+        let is_single_container = spec.init_containers.iter().flatten().count()
+            + spec.ephemeral_containers.iter().flatten().count()
+            == 0;
         // With host namespaces, a Pod could pass an open directory handle to a process that
         // outlives it.
         let is_isolated = ![spec.host_network, spec.host_pid, spec.host_ipc].contains(&Some(true));
         let is_privileged = container.security_context.as_ref().is_some_and(|security| {
-            security.privileged == Some(true) || security.capabilities.iter().any(|capabilities| capabilities.add.iter().flatten().next().is_some())
+            security.privileged == Some(true)
+                || security
+                    .capabilities
+                    .iter()
+                    .any(|capabilities| capabilities.add.iter().flatten().next().is_some())
         });
         // Nested mounts and subpaths create entries in the volume.
-        let is_mounted_whole =
-            matches!(container.volume_mounts.as_deref(), Some([mount]) if mount.sub_path.is_none() && mount.sub_path_expr.is_none());
+        let is_mounted_whole = matches!(
+            container.volume_mounts.as_deref(),
+            Some([mount]) if mount.sub_path.is_none() && mount.sub_path_expr.is_none()
+        );
         if !is_single_container || !is_isolated || is_privileged || !is_mounted_whole {
             return None;
         }
-        let (mut token, files): (Vec<File>, _) = files.iter().cloned().partition(|file| file.path == Path::new(TOKEN));
-        let key =
-            PoolKey { namespace: pod.metadata.namespace.clone(), account: spec.service_account_name.clone(), group: *group, files };
+        let (mut token, files): (Vec<File>, _) =
+            files.iter().cloned().partition(|file| file.path == Path::new(TOKEN));
+        let key = PoolKey {
+            namespace: pod.metadata.namespace.clone(),
+            account: spec.service_account_name.clone(),
+            group: *group,
+            files,
+        };
         Some(TokenVolume { name: name.to_owned(), token: token.pop()?, key })
     }
 }
@@ -104,7 +123,9 @@ impl TokenVolumePool {
     pub fn reuse(&self, directory: &Path, request: &TokenVolume) -> bool {
         let pooled = {
             let mut pool = self.lock();
-            pool.iter().rposition(|pooled| pooled.key == request.key).and_then(|index| pool.remove(index))
+            pool.iter()
+                .rposition(|pooled| pooled.key == request.key)
+                .and_then(|index| pool.remove(index))
         };
         let Some(pooled) = pooled else { return false };
         let volume = pooled.directory.join(&request.name);
@@ -119,8 +140,12 @@ impl TokenVolumePool {
     /// Moves a finished Pod's `directory` into the pool. Returns `false` if the caller must still
     /// remove it.
     pub fn recycle(&self, directory: &Path, TokenVolume { name, token, key }: TokenVolume) -> bool {
-        let pooled_path = PathBuf::from(OsString::from_iter([directory.as_os_str(), OsStr::new(".spare")]));
-        if atomic_writer::remove_from_first(&directory.join(&name), &token).and_then(|()| self.rename(directory, &pooled_path)).is_err() {
+        let pooled_path =
+            PathBuf::from(OsString::from_iter([directory.as_os_str(), OsStr::new(".spare")]));
+        if atomic_writer::remove_from_first(&directory.join(&name), &token)
+            .and_then(|()| self.rename(directory, &pooled_path))
+            .is_err()
+        {
             return false;
         }
         let surplus = {
@@ -170,7 +195,10 @@ impl TokenVolumePool {
 
     fn remove(&self, pooled: &PooledVolume) {
         if let Err(error) = self.tmpfs.remove(&pooled.directory) {
-            tracing::warn!(%error, "failed to remove pooled token volume; will retry at the next agent start");
+            tracing::warn!(
+                %error,
+                "failed to remove pooled token volume; will retry at the next agent start"
+            );
         }
     }
 
@@ -214,23 +242,43 @@ mod tests {
 
         /// Starts a Pod whose token is its UID. `change` is a merge patch for the default Pod.
         fn start(&self, uid: &str, change: &Value, ca: &str) -> PodVolumes {
-            let container = json!({"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
-            let mut pod = json!({"metadata": {"namespace": "n"}, "spec": {"containers": [container], "volumes": [{"name": "v"}]}});
+            let container =
+                json!({"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+            let mut pod = json!({
+                "metadata": {"namespace": "n"},
+                "spec": {"containers": [container], "volumes": [{"name": "v"}]},
+            });
             json_patch::merge(&mut pod, change);
-            let file = |(path, text): (&str, &str)| File { path: path.into(), content: text.into(), mode: 0o644, owner: None };
+            let file = |(path, text): (&str, &str)| File {
+                path: path.into(),
+                content: text.into(),
+                mode: 0o644,
+                owner: None,
+            };
             let files = [(TOKEN, uid), ("ca.crt", ca)].map(file).into();
-            let preparations = [("v".to_owned(), Preparation::Files { path: self.volume(uid), files, group: None })];
+            let preparations = [(
+                "v".to_owned(),
+                Preparation::Files { path: self.volume(uid), files, group: None },
+            )];
             let directory = self.root.path().join(uid);
             let volumes = PodVolumes::new(directory.exists());
-            let token = TokenVolume::from_pod(&piecework_codec::from_value(pod).unwrap(), &preparations).map(|token| (&self.pool, token));
+            let token =
+                TokenVolume::from_pod(&piecework_codec::from_value(pod).unwrap(), &preparations)
+                    .map(|token| (&self.pool, token));
             volumes.set_up(&self.pool.tmpfs, &directory, &preparations, token).unwrap();
-            assert_eq!([TOKEN, "ca.crt"].map(|name| fs::read_to_string(self.volume(uid).join(name)).unwrap()), [uid, ca]);
+            assert_eq!(
+                [TOKEN, "ca.crt"]
+                    .map(|name| fs::read_to_string(self.volume(uid).join(name)).unwrap()),
+                [uid, ca]
+            );
             volumes
         }
 
         /// Finishes a Pod and returns `true` if its volume was pooled.
         fn end(&self, uid: &str, volumes: &PodVolumes) -> bool {
-            volumes.mark_removed().is_some_and(|token| self.pool.recycle(&self.root.path().join(uid), token))
+            volumes
+                .mark_removed()
+                .is_some_and(|token| self.pool.recycle(&self.root.path().join(uid), token))
         }
 
         fn directories(&self) -> usize {
@@ -249,18 +297,33 @@ mod tests {
         for (change, ca, is_reused) in rows {
             let node = Node::new();
             let first = node.start("a", &json!({}), "ca");
-            let (inode, open) = (fs::metadata(node.volume("a")).unwrap().ino(), fs::File::open(node.volume("a").join(TOKEN)).unwrap());
+            let (inode, open) = (
+                fs::metadata(node.volume("a")).unwrap().ino(),
+                fs::File::open(node.volume("a").join(TOKEN)).unwrap(),
+            );
             assert!(node.end("a", &first));
-            assert_eq!((node.volume("a").exists(), open.metadata().unwrap().nlink()), (false, 0), "the token is gone");
+            assert_eq!(
+                (node.volume("a").exists(), open.metadata().unwrap().nlink()),
+                (false, 0),
+                "the token is gone"
+            );
             node.start("b", &change, ca);
-            assert_eq!(fs::metadata(node.volume("b")).unwrap().ino() == inode, is_reused, "{change} {ca}");
+            assert_eq!(
+                fs::metadata(node.volume("b")).unwrap().ino() == inode,
+                is_reused,
+                "{change} {ca}"
+            );
         }
     }
 
     #[test]
     fn does_not_pool_volumes_that_could_be_modified_or_leaked() {
         let mount = json!({"name": "v", "mountPath": "/v"});
-        let secure = |security: Value| json!({"containers": [{"name": "c", "volumeMounts": [mount], "securityContext": security}]});
+        let secure = |security: Value| {
+            json!({
+                "containers": [{"name": "c", "volumeMounts": [mount], "securityContext": security}],
+            })
+        };
         let rows = [
             json!({"hostNetwork": true}),
             json!({"hostPID": true}),
@@ -269,7 +332,12 @@ mod tests {
             json!({"initContainers": [{"name": "i"}]}),
             json!({"ephemeralContainers": [{"name": "e"}]}),
             json!({"containers": [{"name": "c", "volumeMounts": [mount, mount]}]}),
-            json!({"containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v", "subPath": "x"}]}]}),
+            json!({
+                "containers": [{
+                    "name": "c",
+                    "volumeMounts": [{"name": "v", "mountPath": "/v", "subPath": "x"}],
+                }],
+            }),
             secure(json!({"privileged": true})),
             secure(json!({"capabilities": {"add": ["SYS_ADMIN"]}})),
         ];
@@ -282,13 +350,19 @@ mod tests {
         drop(volumes.lock());
         assert!(!node.end("a", &volumes), "the volume may have been modified");
         assert!(node.end("b", &node.start("b", &json!({}), "ca")));
-        assert!(!node.end("a", &node.start("a", &json!({}), "ca")), "a previous agent created the volume");
+        assert!(
+            !node.end("a", &node.start("a", &json!({}), "ca")),
+            "a previous agent created the volume"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn pool_is_bounded_and_expires() {
         let node = Node::new();
-        let pods = Vec::from_iter((0..MAX_POOLED_VOLUMES + 2).map(|uid| (uid.to_string(), node.start(&uid.to_string(), &json!({}), "ca"))));
+        let pods = Vec::from_iter(
+            (0..MAX_POOLED_VOLUMES + 2)
+                .map(|uid| (uid.to_string(), node.start(&uid.to_string(), &json!({}), "ca"))),
+        );
         assert!(pods.iter().all(|(uid, volumes)| node.end(uid, volumes)));
         let mut expiring = Box::pin(node.pool.expire());
         for remaining in [MAX_POOLED_VOLUMES, MAX_POOLED_VOLUMES, 0] {

@@ -3,37 +3,40 @@
 //! Each action is marked in `Observed` before it starts, and its result goes to
 //! `Worker::handle_completion`. Work that completes immediately is not spawned as a task.
 
-use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{future::Future, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
-use piecework_client::clock_jump::CLOCK_CHECK_INTERVAL;
-use piecework_client::error_log::format_api_error;
+use piecework_client::{clock_jump::CLOCK_CHECK_INTERVAL, error_log::format_api_error};
 use piecework_runtime::Error;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::{task::JoinSet, time::Instant};
 
-use super::Worker;
-use super::completions::{Completion, Write};
-use super::start::{self, StartParams, Target};
-use super::{api_writes, exit, image_pull, sandbox, volume_refresh};
-use crate::context::events;
-use crate::images::stop_signal::{self, SIGKILL};
-use crate::limits::TERMINAL_STATUS_WATCH_TIMEOUT;
-use crate::pod::attempt::{AttemptState, HookState};
-use crate::pod::forced_restart::ForcedRestart;
-use crate::pod::observed::{Observation, Sandbox, VolumeState};
-use crate::pod::outcome::{self, StopReason};
-use crate::pod::probe::{ProbeResult, may_fail};
-use crate::pod::record::Record;
-use crate::pod::spec;
-use crate::pod::step::PodAction;
-use crate::probes::{hook, prober};
-use crate::records;
-use crate::resolve::container::container_id;
+use super::{
+    Worker, api_writes,
+    completions::{Completion, Write},
+    exit, image_pull, sandbox,
+    start::{self, StartParams, Target},
+    volume_refresh,
+};
+use crate::{
+    context::events,
+    images::stop_signal::{self, SIGKILL},
+    limits::TERMINAL_STATUS_WATCH_TIMEOUT,
+    pod::{
+        attempt::{AttemptState, HookState},
+        forced_restart::ForcedRestart,
+        observed::{Observation, Sandbox, VolumeState},
+        outcome::{self, StopReason},
+        probe::{ProbeResult, may_fail},
+        record::Record,
+        spec,
+        step::PodAction,
+    },
+    probes::{hook, prober},
+    records,
+    resolve::container::container_id,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Signal {
@@ -61,16 +64,25 @@ impl Worker {
                 *wake = Some(instant + wait.min(CLOCK_CHECK_INTERVAL));
             }
             (PodAction::CreateSandbox, Some(pod)) => {
-                if pod.spec.as_ref().is_some_and(|pod_spec| !spec::init_containers(pod_spec).is_empty()) && !self.checkpoint() {
+                if pod
+                    .spec
+                    .as_ref()
+                    .is_some_and(|pod_spec| !spec::init_containers(pod_spec).is_empty())
+                    && !self.checkpoint()
+                {
                     return;
                 }
                 self.previous_address = self.address();
                 self.observed.apply(Observation::SandboxCreating);
                 let cancellation = self.cancellation.clone();
-                self.spawn_critical(async move { sandbox::create(&context, &pod, &cancellation).await });
+                self.spawn_critical(
+                    async move { sandbox::create(&context, &pod, &cancellation).await },
+                );
             }
             (PodAction::PullImage { container }, Some(pod)) => {
-                let Some((container_spec, _)) = self.container_and_target(&pod, &container) else { return };
+                let Some((container_spec, _)) = self.container_and_target(&pod, &container) else {
+                    return;
+                };
                 self.observed.apply(Observation::ImagePulling { container });
                 spawn_unless_ready(
                     async move { image_pull::ensure(&context, &pod, &container_spec).await },
@@ -79,69 +91,133 @@ impl Worker {
                 );
             }
             (PodAction::StartContainer { container, attempt }, Some(pod)) => {
-                let Some((container_spec, target)) = self.container_and_target(&pod, &container) else { return };
+                let Some((container_spec, target)) = self.container_and_target(&pod, &container)
+                else {
+                    return;
+                };
                 let id = container_id(&uid, &container, attempt);
                 self.observed.apply(Observation::Starting { container, attempt, id });
-                let (volumes, cancellation) = (Arc::clone(&self.volumes), self.cancellation.clone());
-                let params = StartParams { pod_ip: Some(self.address()), target, volumes, cancellation };
-                self.spawn_critical(async move { start::start(&context, &pod, &container_spec, attempt, params).await });
+                let (volumes, cancellation) =
+                    (Arc::clone(&self.volumes), self.cancellation.clone());
+                let params =
+                    StartParams { pod_ip: Some(self.address()), target, volumes, cancellation };
+                self.spawn_critical(async move {
+                    start::start(&context, &pod, &container_spec, attempt, params).await
+                });
             }
             (PodAction::RunPostStart { container, attempt, id }, Some(pod)) => {
-                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else { return };
-                self.observed.apply(Observation::PostStart { container: container.clone(), attempt, hook: HookState::Running });
+                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else {
+                    return;
+                };
+                self.observed.apply(Observation::PostStart {
+                    container: container.clone(),
+                    attempt,
+                    hook: HookState::Running,
+                });
                 let address = self.address();
                 self.spawn_abortable(async move {
-                    let hook = hook::post_start(&context, &pod, &container_spec, &id, &address).await;
+                    let hook =
+                        hook::post_start(&context, &pod, &container_spec, &id, &address).await;
                     Observation::PostStart { container, attempt, hook }
                 });
             }
             (PodAction::Probe { container, attempt, id, kind }, Some(pod)) => {
-                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else { return };
-                let state = self.observed.containers.get(&container).and_then(|state| state.attempts.get(&attempt));
-                let may_fail = state.is_none_or(|state| may_fail(&container_spec, state, kind, now));
+                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else {
+                    return;
+                };
+                let state = self
+                    .observed
+                    .containers
+                    .get(&container)
+                    .and_then(|state| state.attempts.get(&attempt));
+                let may_fail =
+                    state.is_none_or(|state| may_fail(&container_spec, state, kind, now));
                 self.observed.apply(Observation::ProbeBegan { container, attempt, kind, at: now });
                 let address = self.address();
                 self.spawn_abortable(async move {
-                    let mut probed = prober::probe(&context, &pod, &container_spec, attempt, &id, kind, &address).await;
-                    if let (Observation::Probed { result: result @ ProbeResult::Failure, .. }, false) = (&mut probed, may_fail) {
+                    let mut probed = prober::probe(
+                        &context,
+                        &pod,
+                        &container_spec,
+                        attempt,
+                        &id,
+                        kind,
+                        &address,
+                    )
+                    .await;
+                    if let (
+                        Observation::Probed { result: result @ ProbeResult::Failure, .. },
+                        false,
+                    ) = (&mut probed, may_fail)
+                    {
                         *result = ProbeResult::Unknown;
                     }
                     probed
                 });
             }
             (PodAction::BeginStop, pod) => {
-                if let Some(pod) = pod.filter(|pod| outcome::stop_reason(pod, &self.observed, now) == Some(StopReason::Deadline)) {
+                if let Some(pod) = pod.filter(|pod| {
+                    outcome::stop_reason(pod, &self.observed, now) == Some(StopReason::Deadline)
+                }) {
                     events::past_deadline(&context, &pod);
-                    if pod.spec.as_ref().and_then(|pod_spec| outcome::natural_outcome(pod_spec, &self.observed)).is_none() {
+                    if pod
+                        .spec
+                        .as_ref()
+                        .and_then(|pod_spec| outcome::natural_outcome(pod_spec, &self.observed))
+                        .is_none()
+                    {
                         self.observed.apply(Observation::DeadlineExceeded);
                     }
                 }
                 self.observed.apply(Observation::StopBegan { at: now });
             }
             (PodAction::RestartAll, pod) => {
-                for container in pod.iter().filter_map(|pod| pod.spec.as_ref()).flat_map(spec::all_containers) {
-                    let forced = Observation::RestartForced { container: container.name.clone(), cause: ForcedRestart::AllContainers };
+                for container in
+                    pod.iter().filter_map(|pod| pod.spec.as_ref()).flat_map(spec::all_containers)
+                {
+                    let forced = Observation::RestartForced {
+                        container: container.name.clone(),
+                        cause: ForcedRestart::AllContainers,
+                    };
                     self.ready.push(Completion::Observed(forced));
                 }
             }
             (PodAction::EndGraceAt(at), _) => self.observed.apply(Observation::GraceEnds { at }),
-            (PodAction::BeginTermination { container, attempt, own_grace_seconds, reason }, pod) => {
+            (
+                PodAction::BeginTermination { container, attempt, own_grace_seconds, reason },
+                pod,
+            ) => {
                 if let Some(pod) = pod {
                     events::killing(&context, &pod, &container, reason);
                 }
-                self.observed.apply(Observation::TerminationBegan { container, attempt, own_grace_seconds, at: now });
+                self.observed.apply(Observation::TerminationBegan {
+                    container,
+                    attempt,
+                    own_grace_seconds,
+                    at: now,
+                });
             }
             (PodAction::RunPreStop { container, attempt, id }, Some(pod)) => {
-                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else { return };
-                self.observed.apply(Observation::PreStop { container: container.clone(), attempt, hook: HookState::Running });
+                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else {
+                    return;
+                };
+                self.observed.apply(Observation::PreStop {
+                    container: container.clone(),
+                    attempt,
+                    hook: HookState::Running,
+                });
                 let address = self.address();
                 self.spawn_abortable(async move {
                     let hook = hook::pre_stop(&context, &pod, &container_spec, &id, &address).await;
                     Observation::PreStop { container, attempt, hook }
                 });
             }
-            (PodAction::Terminate { container, attempt, id }, _) => self.send_signal(Signal::Stop, container, attempt, id, instant),
-            (PodAction::Kill { container, attempt, id }, _) => self.send_signal(Signal::Kill, container, attempt, id, instant),
+            (PodAction::Terminate { container, attempt, id }, _) => {
+                self.send_signal(Signal::Stop, container, attempt, id, instant)
+            }
+            (PodAction::Kill { container, attempt, id }, _) => {
+                self.send_signal(Signal::Kill, container, attempt, id, instant)
+            }
             (PodAction::RemoveVolumes, _) => {
                 self.observed.apply(Observation::Volumes(VolumeState::Removing));
                 self.spawn_critical(async move { sandbox::remove_volumes(&context, &uid).await });
@@ -186,14 +262,24 @@ impl Worker {
 
     /// Returns the container's spec and, for an ephemeral container, the target whose PID namespace
     /// it joins.
-    pub(super) fn container_and_target(&self, pod: &Pod, name: &str) -> Option<(Container, Option<Target>)> {
+    pub(super) fn container_and_target(
+        &self,
+        pod: &Pod,
+        name: &str,
+    ) -> Option<(Container, Option<Target>)> {
         if let Some(container) = spec::find_container(pod, name) {
             return Some((container.clone(), None));
         }
-        let (container, target) = spec::ephemeral_containers(pod.spec.as_ref()?).find(|(container, _)| container.name == name)?;
+        let (container, target) = spec::ephemeral_containers(pod.spec.as_ref()?)
+            .find(|(container, _)| container.name == name)?;
         let target = target.map(|name| Target {
             name: name.to_owned(),
-            id: self.observed.containers.get(name).and_then(|state| state.running()).map(|(_, attempt)| attempt.id.clone()),
+            id: self
+                .observed
+                .containers
+                .get(name)
+                .and_then(|state| state.running())
+                .map(|(_, attempt)| attempt.id.clone()),
         });
         Some((container, target))
     }
@@ -218,7 +304,8 @@ impl Worker {
         self.abortable.spawn(async move {
             let written = api_writes::write_status(&context, &pod, &status).await;
             if written.is_ok() && matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
-                let watched = updates.wait_for(|watched| watched.as_deref().is_none_or(spec::has_terminated));
+                let watched =
+                    updates.wait_for(|watched| watched.as_deref().is_none_or(spec::has_terminated));
                 let _ = tokio::time::timeout(TERMINAL_STATUS_WATCH_TIMEOUT, watched).await;
             }
             Completion::StatusWritten(pod, Box::new((*status, written)))
@@ -228,7 +315,9 @@ impl Worker {
     /// Returns the address at which the host reaches the Pod.
     fn address(&self) -> String {
         match &self.observed.sandbox {
-            Sandbox::Ready { ip, .. } => ip.clone().unwrap_or_else(|| self.observed.host_ip.to_string()),
+            Sandbox::Ready { ip, .. } => {
+                ip.clone().unwrap_or_else(|| self.observed.host_ip.to_string())
+            }
             // Containers keep running while the sandbox is verified, and their probes must not go
             // to the host.
             _ => self.previous_address.clone(),
@@ -236,12 +325,20 @@ impl Worker {
     }
 
     /// Sends a signal, unless it is already in flight or in backoff.
-    fn send_signal(&mut self, signal: Signal, container: String, attempt: u32, id: String, instant: Instant) {
+    fn send_signal(
+        &mut self,
+        signal: Signal,
+        container: String,
+        attempt: u32,
+        id: String,
+        instant: Instant,
+    ) {
         if self.signal.is_backing_off(instant) || !self.signalled.insert((id.clone(), signal)) {
             return;
         }
         let context = Arc::clone(&self.context);
-        let container_spec = self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
+        let container_spec =
+            self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
         let kill = signal == Signal::Kill;
         if let Some(pod) = self.desired.last_seen().filter(|_| kill).cloned() {
             let (context, container, id) = (Arc::clone(&context), container.clone(), id.clone());
@@ -250,10 +347,19 @@ impl Worker {
                 Completion::Nothing
             });
         }
-        let image =
-            self.observed.containers.get(&container).and_then(|state| state.attempts.get(&attempt)).map(|state| state.image.clone());
+        let image = self
+            .observed
+            .containers
+            .get(&container)
+            .and_then(|state| state.attempts.get(&attempt))
+            .map(|state| state.image.clone());
         self.critical.spawn(async move {
-            let signal = if kill { SIGKILL } else { stop_signal::resolve(&context.images, container_spec.as_ref(), image.as_deref()).await };
+            let signal = if kill {
+                SIGKILL
+            } else {
+                stop_signal::resolve(&context.images, container_spec.as_ref(), image.as_deref())
+                    .await
+            };
             let at = context.clock.now();
             let sent = match context.runtime.signal_container(&id, signal).await {
                 // The task that waits for the container reports its exit.
@@ -261,8 +367,12 @@ impl Worker {
                 other => other,
             };
             match sent {
-                Ok(()) if kill => Completion::Observed(Observation::KillSent { container, attempt, at }),
-                Ok(()) => Completion::Observed(Observation::TerminateSent { container, attempt, at }),
+                Ok(()) if kill => {
+                    Completion::Observed(Observation::KillSent { container, attempt, at })
+                }
+                Ok(()) => {
+                    Completion::Observed(Observation::TerminateSent { container, attempt, at })
+                }
                 Err(error) => Completion::Failed(Write::Signal, error.to_string()),
             }
         });
@@ -272,7 +382,10 @@ impl Worker {
     pub(super) fn save(&mut self, instant: Instant) {
         if !self.save.is_open(instant)
             || self.observed.discarded
-            || matches!(self.observed.sandbox, Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } | Sandbox::Removed)
+            || matches!(
+                self.observed.sandbox,
+                Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } | Sandbox::Removed
+            )
         {
             return;
         }
@@ -282,7 +395,9 @@ impl Worker {
         }
         self.save.begin();
         let (context, uid) = (Arc::clone(&self.context), self.uid.clone());
-        self.critical.spawn(async move { Completion::Saved(records::save(&context.paths, &uid, &record).await.then_some(record)) });
+        self.critical.spawn(async move {
+            Completion::Saved(records::save(&context.paths, &uid, &record).await.then_some(record))
+        });
     }
 
     /// Ensures that each running attempt has exactly one task waiting for its exit.
@@ -296,16 +411,35 @@ impl Worker {
             .live()
             .filter(|(_, _, attempt)| attempt.running_since().is_some())
             .filter(|(_, _, attempt)| !self.watched_exits.contains(&attempt.id))
-            .map(|(name, number, attempt)| (name.to_owned(), number, attempt.id.clone(), attempt.image.clone(), attempt.image_id.clone()))
+            .map(|(name, number, attempt)| {
+                (
+                    name.to_owned(),
+                    number,
+                    attempt.id.clone(),
+                    attempt.image.clone(),
+                    attempt.image_id.clone(),
+                )
+            })
             .collect();
         for (container, attempt, id, image, image_id) in running {
             self.watched_exits.insert(id.clone());
             let context = Arc::clone(&self.context);
-            let container_spec = pod.and_then(|pod| self.container_and_target(pod, &container)).map(|(container, _)| container);
-            let log = pod.map(|pod| context.paths.log(pod, &container, attempt)).unwrap_or_default();
+            let container_spec = pod
+                .and_then(|pod| self.container_and_target(pod, &container))
+                .map(|(container, _)| container);
+            let log =
+                pod.map(|pod| context.paths.log(pod, &container, attempt)).unwrap_or_default();
             self.spawn_abortable(async move {
-                let exit = exit::wait_with_message(&context, &id, container_spec.as_ref(), &log).await;
-                Observation::State { container, attempt, id, image, image_id, state: AttemptState::Exited(exit) }
+                let exit =
+                    exit::wait_with_message(&context, &id, container_spec.as_ref(), &log).await;
+                Observation::State {
+                    container,
+                    attempt,
+                    id,
+                    image,
+                    image_id,
+                    state: AttemptState::Exited(exit),
+                }
             });
         }
     }
@@ -317,8 +451,12 @@ impl Worker {
             // Dropping the set aborts the task.
             self.refreshing = JoinSet::new();
         }
-        if running && self.refreshing.is_empty() && pod.is_some_and(|pod| volume_refresh::is_needed(pod)) {
-            let (context, updates, volumes) = (Arc::clone(&self.context), self.updates.clone(), Arc::clone(&self.volumes));
+        if running
+            && self.refreshing.is_empty()
+            && pod.is_some_and(|pod| volume_refresh::is_needed(pod))
+        {
+            let (context, updates, volumes) =
+                (Arc::clone(&self.context), self.updates.clone(), Arc::clone(&self.volumes));
             self.refreshing.spawn(async move {
                 volume_refresh::run(context, updates, volumes).await;
                 Completion::Nothing
@@ -329,7 +467,11 @@ impl Worker {
 
 /// Polls `work` once and spawns it only if it is pending. A lookup of a present image, for example,
 /// needs no task.
-fn spawn_unless_ready(work: impl Future<Output = Observation> + Send + 'static, tasks: &mut JoinSet<Completion>, ready: &mut Vec<Completion>) {
+fn spawn_unless_ready(
+    work: impl Future<Output = Observation> + Send + 'static,
+    tasks: &mut JoinSet<Completion>,
+    ready: &mut Vec<Completion>,
+) {
     let mut work = Box::pin(work.map(Completion::Observed));
     match work.as_mut().now_or_never() {
         Some(done) => ready.push(done),

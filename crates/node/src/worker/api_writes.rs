@@ -3,13 +3,9 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{DeleteParams, Preconditions};
-use piecework_client::Api;
-use piecework_client::metadata_only;
-use piecework_client::patch::Patch;
+use piecework_client::{Api, metadata_only, patch::Patch};
 
-use crate::context::Context;
-use crate::pod::patch::status_patch;
-use crate::registration::COMPONENT;
+use crate::{context::Context, pod::patch::status_patch, registration::COMPONENT};
 
 fn api(context: &Context, pod: &Pod) -> Api<Pod> {
     Api::namespaced(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())
@@ -20,10 +16,20 @@ fn api(context: &Context, pod: &Pod) -> Api<Pod> {
 /// # Errors
 ///
 /// Returns the API error if the patch fails.
-pub async fn write_status(context: &Context, pod: &Pod, status: &PodStatus) -> Result<Option<String>, kube::Error> {
+pub async fn write_status(
+    context: &Context,
+    pod: &Pod,
+    status: &PodStatus,
+) -> Result<Option<String>, kube::Error> {
     let Some(document) = status_patch(pod, status) else { return Ok(None) };
     let name = pod.metadata.name.as_deref().unwrap_or_default();
-    let stored = metadata_only::patch_status(&api(context, pod), name, COMPONENT, &Patch::Strategic(document)).await?;
+    let stored = metadata_only::patch_status(
+        &api(context, pod),
+        name,
+        COMPONENT,
+        &Patch::Strategic(document),
+    )
+    .await?;
     Ok(stored.resource_version)
 }
 
@@ -35,12 +41,23 @@ pub async fn write_status(context: &Context, pod: &Pod, status: &PodStatus) -> R
 pub async fn final_delete(context: &Context, pod: &Pod) -> Result<(), kube::Error> {
     let parameters = DeleteParams {
         grace_period_seconds: Some(0),
-        preconditions: Some(Preconditions { uid: pod.metadata.uid.clone(), resource_version: None }),
+        preconditions: Some(Preconditions {
+            uid: pod.metadata.uid.clone(),
+            resource_version: None,
+        }),
         ..DeleteParams::default()
     };
     let (api, name) = (api(context, pod), pod.metadata.name.as_deref().unwrap_or_default());
     match metadata_only::delete(&api, name, &parameters).await {
         Ok(()) => Ok(()),
-        Err(error) => metadata_only::ignore_if_deleted(&api, name, pod.metadata.uid.as_deref().unwrap_or_default(), error).await,
+        Err(error) => {
+            metadata_only::ignore_if_deleted(
+                &api,
+                name,
+                pod.metadata.uid.as_deref().unwrap_or_default(),
+                error,
+            )
+            .await
+        }
     }
 }

@@ -1,8 +1,10 @@
 //! Cancels a Pod's queued starts when the Pod or the agent stops. Work that has already started is
 //! not interrupted.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 /// A per-Pod cancellation flag. Clones share state.
 #[derive(Clone, Default)]

@@ -4,18 +4,21 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use piecework_client::patch::{is_conflict, is_not_found};
-use tokio::task::JoinError;
-use tokio::time::Instant;
+use tokio::{task::JoinError, time::Instant};
 
 use super::Worker;
-use crate::context::events;
-use crate::pod::attempt::AttemptState;
-use crate::pod::forced_restart::ForcedRestart;
-use crate::pod::observed::Observation;
-use crate::pod::outcome::{self, Next};
-use crate::pod::record::Record;
-use crate::pod::spec::{self, Policy, Role};
-use crate::records;
+use crate::{
+    context::events,
+    pod::{
+        attempt::AttemptState,
+        forced_restart::ForcedRestart,
+        observed::Observation,
+        outcome::{self, Next},
+        record::Record,
+        spec::{self, Policy, Role},
+    },
+    records,
+};
 
 /// The result of a worker task.
 pub(super) enum Completion {
@@ -44,7 +47,9 @@ impl Worker {
         for completion in std::mem::take(&mut self.ready) {
             self.handle_completion(Ok(completion));
         }
-        while let Some(completion) = self.critical.try_join_next().or_else(|| self.abortable.try_join_next()) {
+        while let Some(completion) =
+            self.critical.try_join_next().or_else(|| self.abortable.try_join_next())
+        {
             self.handle_completion(completion);
         }
     }
@@ -55,8 +60,16 @@ impl Worker {
         if let (Some(previous), Some(newest)) = (self.desired.last_seen(), &newest) {
             for container in spec::changed_images(previous, newest) {
                 // A kubelet lets a running init container finish.
-                if newest.spec.iter().flat_map(spec::roles).any(|(role, candidate)| candidate.name == container && role != Role::Init) {
-                    self.observed.apply(Observation::RestartForced { container: container.clone(), cause: ForcedRestart::ImageChanged });
+                if newest
+                    .spec
+                    .iter()
+                    .flat_map(spec::roles)
+                    .any(|(role, candidate)| candidate.name == container && role != Role::Init)
+                {
+                    self.observed.apply(Observation::RestartForced {
+                        container: container.clone(),
+                        cause: ForcedRestart::ImageChanged,
+                    });
                 }
                 self.observed.apply(Observation::ImageChanged { container });
             }
@@ -72,7 +85,11 @@ impl Worker {
                 (status, Ok(version)) => {
                     self.status.record_success();
                     if version.is_some() {
-                        self.desired.record_write(before.metadata.resource_version.as_deref(), version.as_deref(), status);
+                        self.desired.record_write(
+                            before.metadata.resource_version.as_deref(),
+                            version.as_deref(),
+                            status,
+                        );
                     }
                 }
                 (_, Err(error)) => {
@@ -80,7 +97,11 @@ impl Worker {
                     if is_not_found(&error) || is_conflict(&error) {
                         tracing::debug!(uid = %self.uid, %error, "failed to update Pod status");
                     } else {
-                        tracing::warn!(uid = %self.uid, %error, "failed to update Pod status; retrying");
+                        tracing::warn!(
+                            uid = %self.uid,
+                            %error,
+                            "failed to update Pod status; retrying"
+                        );
                     }
                     self.status.record_failure(instant);
                 }
@@ -88,7 +109,11 @@ impl Worker {
             // On a busy host, the write may land after the Pod's files were removed.
             Ok(Completion::Saved(_)) if self.observed.discarded => {
                 if let Err(error) = records::remove(&self.context.paths.record(&self.uid)) {
-                    tracing::warn!(uid = %self.uid, %error, "failed to remove Pod record; will retry at the next agent start");
+                    tracing::warn!(
+                        uid = %self.uid,
+                        %error,
+                        "failed to remove Pod record; will retry at the next agent start"
+                    );
                 }
             }
             Ok(Completion::Saved(None)) => self.save.record_failure(instant),
@@ -119,12 +144,16 @@ impl Worker {
 
     fn observe(&mut self, observation: Observation) {
         let exited = match &observation {
-            Observation::State { container, state: AttemptState::Exited(_), .. } => Some(container.clone()),
+            Observation::State { container, state: AttemptState::Exited(_), .. } => {
+                Some(container.clone())
+            }
             _ => None,
         };
         match &observation {
             Observation::FinalDeleteDone => self.delete.record_success(),
-            Observation::TerminateSent { .. } | Observation::KillSent { .. } => self.signal.record_success(),
+            Observation::TerminateSent { .. } | Observation::KillSent { .. } => {
+                self.signal.record_success()
+            }
             _ => {}
         }
         self.observed.apply(observation);
@@ -140,9 +169,15 @@ impl Worker {
         if outcome::stop_reason(&pod, &self.observed, self.context.clock.now()).is_some() {
             return;
         }
-        let Some((role, container)) = spec::roles(pod_spec).find(|(_, container)| container.name == name) else { return };
-        if let Next::Start { delay_seconds, .. } = outcome::next(Policy::new(pod_spec, role, container), self.observed.containers.get(name))
-            && delay_seconds > 0
+        let Some((role, container)) =
+            spec::roles(pod_spec).find(|(_, container)| container.name == name)
+        else {
+            return;
+        };
+        if let Next::Start { delay_seconds, .. } = outcome::next(
+            Policy::new(pod_spec, role, container),
+            self.observed.containers.get(name),
+        ) && delay_seconds > 0
         {
             events::back_off(&self.context, &pod, name);
         }

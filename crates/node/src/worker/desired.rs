@@ -47,8 +47,14 @@ impl Desired {
         // A no-op write means that the server holds a normalized form of this status. Adopt ours,
         // or it would be rewritten forever.
         let is_noop = version == before && number == self.watched_version && number > 0;
-        if let Some(pod) = self.newest.as_deref().filter(|_| number > self.watched_version || is_noop) {
-            let mut pod = Pod { metadata: pod.metadata.clone(), spec: pod.spec.clone(), status: Some(status) };
+        if let Some(pod) =
+            self.newest.as_deref().filter(|_| number > self.watched_version || is_noop)
+        {
+            let mut pod = Pod {
+                metadata: pod.metadata.clone(),
+                spec: pod.spec.clone(),
+                status: Some(status),
+            };
             pod.metadata.resource_version = version.map(str::to_owned);
             self.newest = Some(Arc::new(pod));
             self.written_version = number;
@@ -94,14 +100,27 @@ mod tests {
     #[test]
     fn newest_version_wins_until_deletion() {
         // (watched version, written version, expected source of the status, watch has caught up)
-        let cases = [("9", "10", "written", false), ("10", "9", "watched", true), ("5", "5", "watched", true), ("x", "y", "watched", true)];
+        let cases = [
+            ("9", "10", "written", false),
+            ("10", "9", "watched", true),
+            ("5", "5", "watched", true),
+            ("x", "y", "watched", true),
+        ];
         for (watched, written, newest, caught_up) in cases {
             let mut desired = Desired::default();
             desired.record_watch(pod(watched, "watched"));
             desired.record_write(Some("1"), Some(written), status("written"));
-            assert_eq!((phase(&desired).as_str(), desired.is_caught_up()), (newest, caught_up), "{watched} {written}");
+            assert_eq!(
+                (phase(&desired).as_str(), desired.is_caught_up()),
+                (newest, caught_up),
+                "{watched} {written}"
+            );
             desired.record_watch(None);
-            assert!(desired.newest().is_none() && desired.is_caught_up() && desired.last_seen().is_some());
+            assert!(
+                desired.newest().is_none()
+                    && desired.is_caught_up()
+                    && desired.last_seen().is_some()
+            );
         }
     }
 

@@ -7,13 +7,21 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_runtime::{Error, Exit};
 
-use crate::context::Context;
-use crate::context::events;
-use crate::limits::{FALLBACK_LOG_BYTES, FALLBACK_LOG_LINES, KILL_TIMEOUT, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
-use crate::logs::last_bytes;
+use crate::{
+    context::{Context, events},
+    limits::{
+        FALLBACK_LOG_BYTES, FALLBACK_LOG_LINES, KILL_TIMEOUT, WRITE_RETRY_BASE, WRITE_RETRY_CAP,
+    },
+    logs::last_bytes,
+};
 
 /// Waits for the container to exit and applies its termination message policy.
-pub async fn wait_with_message(context: &Context, id: &str, container: Option<&Container>, log: &Path) -> Exit {
+pub async fn wait_with_message(
+    context: &Context,
+    id: &str,
+    container: Option<&Container>,
+    log: &Path,
+) -> Exit {
     with_message(wait(context, id).await, container, log).await
 }
 
@@ -37,7 +45,10 @@ pub async fn wait(context: &Context, id: &str) -> Exit {
 pub async fn warn_if_unkillable(context: &Context, pod: &Pod, container: &str, id: &str) {
     if tokio::time::timeout(KILL_TIMEOUT, context.runtime.wait_container(id)).await.is_err() {
         let seconds = KILL_TIMEOUT.as_secs();
-        let message = format!("Container {container} has not exited {seconds} s after SIGKILL; it may be blocked on a filesystem or device");
+        let message = format!(
+            "Container {container} has not exited {seconds} s after SIGKILL; \
+             it may be blocked on a filesystem or device"
+        );
         events::warning(context, pod, Some(container), "FailedKillPod", message);
     }
 }
@@ -45,11 +56,22 @@ pub async fn warn_if_unkillable(context: &Context, pod: &Pod, container: &str, i
 /// Implements `FallbackToLogsOnError`: uses the log's tail if a failed container left no
 /// termination message (spec/jobs.md 9.2).
 pub async fn with_message(mut exit: Exit, container: Option<&Container>, log: &Path) -> Exit {
-    let fallback = container.and_then(|container| container.termination_message_policy.as_deref()) == Some("FallbackToLogsOnError");
-    if fallback && exit.exit_code != 0 && exit.termination_message.is_empty() && exit.start_error.is_none() {
+    let fallback = container.and_then(|container| container.termination_message_policy.as_deref())
+        == Some("FallbackToLogsOnError");
+    if fallback
+        && exit.exit_code != 0
+        && exit.termination_message.is_empty()
+        && exit.start_error.is_none()
+    {
         match last_bytes(log, FALLBACK_LOG_LINES, FALLBACK_LOG_BYTES).await {
             Ok(text) => exit.termination_message = text,
-            Err(error) => tracing::warn!(log = %log.display(), %error, "failed to read the log for the termination message"),
+            Err(error) => {
+                tracing::warn!(
+                    log = %log.display(),
+                    %error,
+                    "failed to read the log for the termination message"
+                )
+            }
         }
     }
     exit

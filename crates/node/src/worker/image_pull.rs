@@ -6,70 +6,137 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
-use piecework_client::Api;
-use piecework_client::path::find;
-use piecework_images::registry::Keyring;
-use piecework_images::{Error, Image};
+use piecework_client::{Api, path::find};
+use piecework_images::{Error, Image, registry::Keyring};
 
 use super::pod_volumes;
-use crate::context::Context;
-use crate::context::events;
-use crate::go_duration;
-use crate::pod::observed::{FAILED_MOUNT, ImageFailure, Observation};
+use crate::{
+    context::{Context, events},
+    go_duration,
+    pod::observed::{FAILED_MOUNT, ImageFailure, Observation},
+};
 
 /// Pulls or finds the image.
 pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Observation {
     let reference = container.image.clone().unwrap_or_default();
     let name = container.name.clone();
-    let failed = |reason, message| Observation::ImageFailed { container: name.clone(), reason, message, at: context.clock.now() };
+    let failed = |reason, message| Observation::ImageFailed {
+        container: name.clone(),
+        reason,
+        message,
+        at: context.clock.now(),
+    };
     let always = container.image_pull_policy.as_deref() == Some("Always");
     match context.images.get(&reference).await {
         Ok(Some(image)) if !always || !image.pulled => {
-            events::normal(context, pod, &container.name, "Pulled", format!("Container image {reference:?} already present on machine"));
+            events::normal(
+                context,
+                pod,
+                &container.name,
+                "Pulled",
+                format!("Container image {reference:?} already present on machine"),
+            );
             return Observation::ImageReady { container: container.name.clone() };
         }
         Ok(_) => {}
-        Err(Error::InvalidReference(_, detail)) => return report_invalid_name(context, pod, container, &reference, &detail),
+        Err(Error::InvalidReference(_, detail)) => {
+            return report_invalid_name(context, pod, container, &reference, &detail);
+        }
         Err(error) => return failed(ImageFailure::Pull, error.to_string()),
     }
     // As upstream: nothing is pulled for a Pod that waits for a volume.
     if let Some(missing) = pod_volumes::find_missing(context, pod).await {
         let message = missing.to_string();
         events::warning(context, pod, None, FAILED_MOUNT, message.clone());
-        return Observation::VolumeMissing { container: container.name.clone(), message, at: context.clock.now() };
+        return Observation::VolumeMissing {
+            container: container.name.clone(),
+            message,
+            at: context.clock.now(),
+        };
     }
-    if container.image_pull_policy.as_deref() == Some("Never") && !piecework_images::host::is_host_image(&reference) {
-        let message = format!("Container image {reference:?} is not present with pull policy of Never");
+    if container.image_pull_policy.as_deref() == Some("Never")
+        && !piecework_images::host::is_host_image(&reference)
+    {
+        let message =
+            format!("Container image {reference:?} is not present with pull policy of Never");
         events::warning(context, pod, Some(&container.name), "ErrImageNeverPull", message.clone());
-        events::warning(context, pod, Some(&container.name), "Failed", "Error: ErrImageNeverPull".to_owned());
+        events::warning(
+            context,
+            pod,
+            Some(&container.name),
+            "Failed",
+            "Error: ErrImageNeverPull".to_owned(),
+        );
         return failed(ImageFailure::NeverPull, message);
     }
     let start = context.clock.now();
     match pull(context, pod, container, &reference, always).await {
         Ok(image) => {
-            let elapsed = go_duration::format_millis(i64::try_from(context.clock.now().duration_since(start).as_millis()).unwrap_or(i64::MAX));
+            let elapsed = go_duration::format_millis(
+                i64::try_from(context.clock.now().duration_since(start).as_millis())
+                    .unwrap_or(i64::MAX),
+            );
             let message = format!(
-                "Successfully pulled image {reference:?} in {elapsed} ({elapsed} including waiting). Image size: {} bytes.",
+                "Successfully pulled image {reference:?} in {elapsed} ({elapsed} including \
+                 waiting). Image size: {} bytes.",
                 image.size_bytes
             );
             events::normal(context, pod, &container.name, "Pulled", message);
             Observation::ImageReady { container: container.name.clone() }
         }
-        Err(Error::InvalidReference(_, detail)) => report_invalid_name(context, pod, container, &reference, &detail),
+        Err(Error::InvalidReference(_, detail)) => {
+            report_invalid_name(context, pod, container, &reference, &detail)
+        }
         Err(error) => {
             let message = error.to_string();
-            events::warning(context, pod, Some(&container.name), "Failed", format!("Failed to pull image {reference:?}: {message}"));
-            events::warning(context, pod, Some(&container.name), "Failed", "Error: ErrImagePull".to_owned());
-            events::normal(context, pod, &container.name, "BackOff", format!("Back-off pulling image {reference:?}"));
-            events::warning(context, pod, Some(&container.name), "Failed", "Error: ImagePullBackOff".to_owned());
+            events::warning(
+                context,
+                pod,
+                Some(&container.name),
+                "Failed",
+                format!("Failed to pull image {reference:?}: {message}"),
+            );
+            events::warning(
+                context,
+                pod,
+                Some(&container.name),
+                "Failed",
+                "Error: ErrImagePull".to_owned(),
+            );
+            events::normal(
+                context,
+                pod,
+                &container.name,
+                "BackOff",
+                format!("Back-off pulling image {reference:?}"),
+            );
+            events::warning(
+                context,
+                pod,
+                Some(&container.name),
+                "Failed",
+                "Error: ImagePullBackOff".to_owned(),
+            );
             failed(ImageFailure::Pull, message)
         }
     }
 }
 
-async fn pull(context: &Context, pod: &Pod, container: &Container, reference: &str, always: bool) -> Result<Image, Error> {
+async fn pull(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    reference: &str,
+    always: bool,
+) -> Result<Image, Error> {
     // Publish the Event before waiting for a permit, which may take as long as other downloads.
-    events::normal(context, pod, &container.name, "Pulling", format!("Pulling image {reference:?}"));
+    events::normal(
+        context,
+        pod,
+        &container.name,
+        "Pulling",
+        format!("Pulling image {reference:?}"),
+    );
     let _permits = context.permits.acquire_pull(reference).await;
     // Another Pod may have pulled the image in the meantime.
     if !always && let Some(image) = context.images.get(reference).await? {
@@ -81,11 +148,24 @@ async fn pull(context: &Context, pod: &Pod, container: &Container, reference: &s
 /// Loads the Pod's `imagePullSecrets`. Unusable ones are reported in an Event and skipped.
 async fn load_keyring(context: &Context, pod: &Pod) -> Keyring {
     let mut keyring = Keyring::default();
-    let names = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
-    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
+    let names =
+        pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
+    let secrets: Api<Secret> = Api::namespaced(
+        context.client.clone(),
+        pod.metadata.namespace.as_deref().unwrap_or_default(),
+    );
     let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
-    for name in names.iter().map(|reference| reference.name.as_str()).filter(|name| !name.is_empty() && seen.insert(*name)) {
-        let data = find(&secrets, name).await.ok().flatten().and_then(|secret| secret.data).unwrap_or_default();
+    for name in names
+        .iter()
+        .map(|reference| reference.name.as_str())
+        .filter(|name| !name.is_empty() && seen.insert(*name))
+    {
+        let data = find(&secrets, name)
+            .await
+            .ok()
+            .flatten()
+            .and_then(|secret| secret.data)
+            .unwrap_or_default();
         let added = match (data.get(".dockerconfigjson"), data.get(".dockercfg")) {
             (Some(document), _) => keyring.add_config(&document.0).is_ok(),
             (None, Some(document)) => keyring.add_legacy(&document.0).is_ok(),
@@ -97,26 +177,50 @@ async fn load_keyring(context: &Context, pod: &Pod) -> Keyring {
     }
     if !missing.is_empty() {
         let list = missing.into_iter().collect::<Vec<_>>().join(", ");
-        let message = format!("Unable to retrieve some image pull secrets ({list}); attempting to pull the image may not succeed.");
+        let message = format!(
+            "Unable to retrieve some image pull secrets ({list}); \
+             attempting to pull the image may not succeed."
+        );
         events::warning(context, pod, None, "FailedToRetrieveImagePullSecret", message);
     }
     keyring
 }
 
-fn report_invalid_name(context: &Context, pod: &Pod, container: &Container, reference: &str, detail: &str) -> Observation {
+fn report_invalid_name(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    reference: &str,
+    detail: &str,
+) -> Observation {
     tracing::info!(reference, detail, "invalid image reference");
-    let message =
-        format!("Failed to apply default image tag {reference:?}: couldn't parse image name {reference:?}: {}", invalid_reference_message(reference));
+    let message = format!(
+        "Failed to apply default image tag {reference:?}: couldn't parse image name \
+         {reference:?}: {}",
+        invalid_reference_message(reference)
+    );
     events::warning(context, pod, Some(&container.name), "InspectFailed", message.clone());
-    events::warning(context, pod, Some(&container.name), "Failed", "Error: InvalidImageName".to_owned());
-    Observation::ImageFailed { container: container.name.clone(), reason: ImageFailure::InvalidName, message, at: context.clock.now() }
+    events::warning(
+        context,
+        pod,
+        Some(&container.name),
+        "Failed",
+        "Error: InvalidImageName".to_owned(),
+    );
+    Observation::ImageFailed {
+        container: container.name.clone(),
+        reason: ImageFailure::InvalidName,
+        message,
+        at: context.clock.now(),
+    }
 }
 
 /// Returns upstream's message for an invalid reference. Uppercase letters, the usual cause, have
 /// their own message.
 fn invalid_reference_message(reference: &str) -> String {
     let (first, rest) = reference.split_once('/').unwrap_or(("", reference));
-    let registry = first.contains(['.', ':']) || first == "localhost" || first.chars().any(char::is_uppercase);
+    let registry =
+        first.contains(['.', ':']) || first == "localhost" || first.chars().any(char::is_uppercase);
     let path = match (registry, first) {
         (true, _) => rest.to_owned(),
         (false, "") => format!("library/{rest}"),
@@ -135,7 +239,9 @@ mod tests {
 
     #[test]
     fn invalid_reference_messages_match_upstream() {
-        let capital = |path: &str| format!("invalid reference format: repository name ({path}) must be lowercase");
+        let capital = |path: &str| {
+            format!("invalid reference format: repository name ({path}) must be lowercase")
+        };
         let cases = [
             ("a b", "invalid reference format".to_owned()),
             ("perl:", "invalid reference format".to_owned()),

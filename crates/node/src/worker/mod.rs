@@ -19,33 +19,36 @@ mod start;
 mod volume_refresh;
 mod write_gate;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use cancellation::Cancellation;
+use desired::Desired;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::SandboxStatus;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
+use pod_volumes::PodVolumes;
+use tokio::{sync::watch, task::JoinSet, time::Instant};
+use write_gate::Gate;
 
 use self::completions::Completion;
 use super::context::Context;
-use crate::context::events;
-use crate::context::status_delay::StatusDelay;
-use crate::limits::SHUTDOWN_REPORT_TIMEOUT;
-use crate::pod::attempt::AttemptState;
-use crate::pod::clock_jump;
-use crate::pod::observed::{PodEviction, Observation, Observed, Rejection, Sandbox};
-use crate::pod::outcome;
-use crate::pod::record::Record;
-use crate::pod::recovery::recover;
-use crate::pod::spec;
-use crate::pod::step::{step, step_with_status_delayed};
-use crate::resolve::supported::unsupported_field;
-use cancellation::Cancellation;
-use desired::Desired;
-use pod_volumes::PodVolumes;
-use write_gate::Gate;
+use crate::{
+    context::{events, status_delay::StatusDelay},
+    limits::SHUTDOWN_REPORT_TIMEOUT,
+    pod::{
+        attempt::AttemptState,
+        clock_jump,
+        observed::{Observation, Observed, PodEviction, Rejection, Sandbox},
+        outcome,
+        record::Record,
+        recovery::recover,
+        spec,
+        step::{step, step_with_status_delayed},
+    },
+    resolve::supported::unsupported_field,
+};
 
 /// Rejection reason for a Pod that uses unsupported features.
 const UNEXPECTED_ADMISSION_ERROR: &str = "UnexpectedAdmissionError";
@@ -122,10 +125,19 @@ impl Worker {
         rejection: Option<Rejection>,
     ) -> Self {
         let first = updates.borrow().clone();
-        let mut observed = recover(first.as_deref(), leftovers.sandbox.as_ref(), &leftovers.record, context.clock.now());
-        if leftovers.has_files && leftovers.sandbox.is_none() && first.as_deref().is_some_and(spec::has_terminated) {
+        let mut observed = recover(
+            first.as_deref(),
+            leftovers.sandbox.as_ref(),
+            &leftovers.record,
+            context.clock.now(),
+        );
+        if leftovers.has_files
+            && leftovers.sandbox.is_none()
+            && first.as_deref().is_some_and(spec::has_terminated)
+        {
             // Cleanup was interrupted after removing the sandbox and before removing the files.
-            observed.sandbox = Sandbox::RemoveFailed { failures: 1, at: jiff::Timestamp::UNIX_EPOCH };
+            observed.sandbox =
+                Sandbox::RemoveFailed { failures: 1, at: jiff::Timestamp::UNIX_EPOCH };
         }
         if let Some(address) = context.facts.host_ip {
             observed.host_ip = address;
@@ -134,7 +146,10 @@ impl Worker {
             .as_deref()
             .filter(|pod| !spec::has_terminated(pod) && observed.containers.is_empty())
             .and_then(unsupported_field)
-            .map(|field| Rejection { reason: UNEXPECTED_ADMISSION_ERROR.into(), message: format!("this node does not support the field {field}") });
+            .map(|field| Rejection {
+                reason: UNEXPECTED_ADMISSION_ERROR.into(),
+                message: format!("this node does not support the field {field}"),
+            });
         observed.rejection = unsupported.or(rejection);
         let mut desired = Desired::default();
         desired.record_watch(first);
@@ -180,10 +195,13 @@ impl Worker {
     /// Restores the log-derived termination messages of a recovered Pod, which exit records do not
     /// contain.
     pub async fn restore_log_messages(mut self) -> Self {
-        let Some(pod) = self.desired.newest().filter(|pod| !spec::has_terminated(pod)) else { return self };
+        let Some(pod) = self.desired.newest().filter(|pod| !spec::has_terminated(pod)) else {
+            return self;
+        };
         let mut containers = std::mem::take(&mut self.observed.containers);
         for (name, container) in &mut containers {
-            let container_spec = self.container_and_target(&pod, name).map(|(container_spec, _)| container_spec);
+            let container_spec =
+                self.container_and_target(&pod, name).map(|(container_spec, _)| container_spec);
             for (number, attempt) in container.attempts.iter_mut().rev().take(REPORTED_ATTEMPTS) {
                 let AttemptState::Exited(exit) = &mut attempt.state else { continue };
                 let log = self.context.paths.log(&pod, name, *number);
@@ -197,7 +215,9 @@ impl Worker {
     /// Runs until the Pod has finished or is cleaned up, or until shutdown. During a host shutdown,
     /// terminates the containers first.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> WorkerExit {
-        if let (Some(rejection), Some(pod)) = (self.observed.rejection.clone(), self.desired.newest()) {
+        if let (Some(rejection), Some(pod)) =
+            (self.observed.rejection.clone(), self.desired.newest())
+        {
             events::warning(&self.context, &pod, None, &rejection.reason, rejection.message);
         }
         let host_shutdown = self.context.host_shutdown.clone();
@@ -212,10 +232,16 @@ impl Worker {
             if self.observed.discarded && self.critical.is_empty() {
                 return WorkerExit::Gone { uid: self.uid };
             }
-            if let Some(pod) = self.desired.newest().filter(|pod| !pending && wake.is_none() && self.is_finished(pod)) {
+            if let Some(pod) = self
+                .desired
+                .newest()
+                .filter(|pod| !pending && wake.is_none() && self.is_finished(pod))
+            {
                 // An in-flight record write may have landed after the removal.
-                let is_clean = matches!(self.observed.sandbox, Sandbox::Removed) && self.saved.is_empty();
-                let remaining = if is_clean { RemainingFiles::OnlyLogs } else { RemainingFiles::Unknown };
+                let is_clean =
+                    matches!(self.observed.sandbox, Sandbox::Removed) && self.saved.is_empty();
+                let remaining =
+                    if is_clean { RemainingFiles::OnlyLogs } else { RemainingFiles::Unknown };
                 return WorkerExit::Finished { uid: self.uid, pod, remaining };
             }
             if terminating && self.observed.live().next().is_none() {
@@ -228,8 +254,12 @@ impl Worker {
             tokio::select! {
                 biased;
                 _ = host_shutdown.wait(), if !terminating => {}
-                _ = shutdown.wait_for(|stop| *stop), if !terminating => if !host_shutdown.has_begun() { break },
-                () = tokio::time::sleep_until(report_deadline.unwrap_or_else(Instant::now)), if report_deadline.is_some() => break,
+                _ = shutdown.wait_for(
+                    |stop| *stop
+                ), if !terminating => if !host_shutdown.has_begun() { break },
+                () = tokio::time::sleep_until(
+                    report_deadline.unwrap_or_else(Instant::now)
+                ), if report_deadline.is_some() => break,
                 changed = self.updates.changed() => match changed {
                     Ok(()) => self.handle_update(),
                     Err(_) => break,
@@ -239,7 +269,9 @@ impl Worker {
                 Some(done) = self.abortable.join_next() => self.handle_completion(done),
                 Some(done) = self.pulling.join_next() => self.handle_completion(done),
                 Some(done) = self.refreshing.join_next() => self.handle_completion(done),
-                () = tokio::time::sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+                () = tokio::time::sleep_until(
+                    wake.unwrap_or_else(Instant::now)
+                ), if wake.is_some() => {}
             }
         }
         self.cancellation.set(true);
@@ -257,7 +289,10 @@ impl Worker {
     fn observe_host_shutdown(&mut self) -> bool {
         let Some(deadline) = self.context.host_shutdown.deadline() else { return false };
         if self.observed.shutdown_grace.is_none() {
-            let grace = deadline.saturating_duration_since(Instant::now()).try_into().unwrap_or(jiff::SignedDuration::MAX);
+            let grace = deadline
+                .saturating_duration_since(Instant::now())
+                .try_into()
+                .unwrap_or(jiff::SignedDuration::MAX);
             self.observed.apply(Observation::HostShutdown { grace });
         }
         true
@@ -294,7 +329,10 @@ impl Worker {
         clock_jump::adjust(&mut self.observed, now);
         let instant = Instant::now();
         let pod = self.desired.newest();
-        self.cancellation.set(pod.as_deref().is_none_or(|pod| outcome::stop_reason(pod, &self.observed, now).is_some()));
+        self.cancellation.set(
+            pod.as_deref()
+                .is_none_or(|pod| outcome::stop_reason(pod, &self.observed, now).is_some()),
+        );
         if !self.pulling.is_empty() && pod.as_deref().is_some_and(spec::has_terminated) {
             self.pulling = JoinSet::new();
         }

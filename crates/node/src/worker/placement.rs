@@ -5,8 +5,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use piecework_api::affinity;
 use piecework_client::Api;
 
-use crate::context::Context;
-use crate::pod::observed::Rejection;
+use crate::{context::Context, pod::observed::Rejection};
 
 /// Returns a rejection if the Pod does not match this node. The Node is fetched fresh, and only for
 /// Pods with constraints.
@@ -21,6 +20,7 @@ pub async fn check(context: &Context, pod: &Pod) -> Option<Rejection> {
     let node = Api::<Node>::all(context.client.clone()).get(&context.facts.node_name).await.ok()?;
     (!affinity::matches(spec, &node)).then(|| Rejection {
         reason: "NodeAffinity".into(),
-        message: "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector".into(),
+        message: "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector"
+            .into(),
     })
 }

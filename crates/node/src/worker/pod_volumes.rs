@@ -2,27 +2,37 @@
 //!
 //! Writes are serialized, and volumes that only other containers mount are checked once per Pod.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_client::error_log::format_api_error;
 use tokio::sync::OnceCell;
 
 use super::sources;
-use crate::context::Context;
-use crate::host::disk;
-use crate::pod::spec::all_containers;
-use crate::resolve::projected::VolumeInputs;
-use crate::resolve::required_volumes::required_volumes;
-use crate::resolve::sources::SourceRefs;
-use crate::resolve::volumes::{VolumeDirs, Preparation, SizeBudget, preparations};
-use crate::resolve::{ConfigError, ResolveError};
-use crate::volumes::tmpfs::Tmpfs;
-use crate::volumes::token_pool::{TokenVolumePool, TokenVolume};
-use crate::volumes::{atomic_writer, setup};
+use crate::{
+    context::Context,
+    host::disk,
+    pod::spec::all_containers,
+    resolve::{
+        ConfigError, ResolveError,
+        projected::VolumeInputs,
+        required_volumes::required_volumes,
+        sources::SourceRefs,
+        volumes::{Preparation, SizeBudget, VolumeDirs, preparations},
+    },
+    volumes::{
+        atomic_writer, setup,
+        tmpfs::Tmpfs,
+        token_pool::{TokenVolume, TokenVolumePool},
+    },
+};
 
 /// Volume state shared by a Pod's containers.
 #[derive(Debug, Default)]
@@ -58,18 +68,28 @@ fn volume_dirs(context: &Context, uid: &str) -> VolumeDirs {
 pub async fn find_missing(context: &Context, pod: &Pod) -> Option<ResolveError> {
     let spec = pod.spec.as_ref()?;
     let dirs = volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
-    let mounts = all_containers(spec).flat_map(|container| container.volume_mounts.iter().flatten());
+    let mounts =
+        all_containers(spec).flat_map(|container| container.volume_mounts.iter().flatten());
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.name.as_str()).collect();
     // One volume at a time, to use no more memory than a container start does.
-    for volume in spec.volumes.iter().flatten().filter(|volume| mounted.contains(volume.name.as_str())) {
+    for volume in
+        spec.volumes.iter().flatten().filter(|volume| mounted.contains(volume.name.as_str()))
+    {
         let mut refs = SourceRefs::default();
         refs.add_volume(volume);
         // Tokens are always available, so they are requested only when needed.
         let tokens = std::mem::take(&mut refs.tokens);
         // An API error does not mean that a volume is missing.
         let mut fetched = sources::fetch(context, pod, &refs).await.ok()?;
-        fetched.tokens.extend(tokens.into_iter().map(|token| ((token.volume, token.path), Vec::new())));
-        let inputs = VolumeInputs { pod, facts: &context.facts, sources: &fetched, budget: SizeBudget::default() };
+        fetched
+            .tokens
+            .extend(tokens.into_iter().map(|token| ((token.volume, token.path), Vec::new())));
+        let inputs = VolumeInputs {
+            pod,
+            facts: &context.facts,
+            sources: &fetched,
+            budget: SizeBudget::default(),
+        };
         if let Err(error) = preparations(spec, &[volume], &inputs, &dirs) {
             return Some(error);
         }
@@ -92,7 +112,11 @@ impl PodVolumes {
         if !self.is_blank() {
             return volume_dirs(context, uid);
         }
-        VolumeDirs { volumes: context.paths.volumes(uid), files: context.paths.files(uid), written: BTreeSet::new() }
+        VolumeDirs {
+            volumes: context.paths.volumes(uid),
+            files: context.paths.files(uid),
+            written: BTreeSet::new(),
+        }
     }
 
     /// Locks the volumes for writing, which makes them ineligible for reuse.
@@ -117,7 +141,10 @@ impl PodVolumes {
     /// # Errors
     ///
     /// Fails if the closure panics.
-    pub async fn run_blocking<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> Result<T, String> {
+    pub async fn run_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, String> {
         let (volumes, _guard) = (Arc::clone(self), self.queue.lock().await);
         disk::run_blocking(move || work(&volumes)).await
     }
@@ -138,7 +165,9 @@ impl PodVolumes {
         let mut removed = self.lock();
         *removed = false;
         let is_first = self.is_blank.swap(false, Ordering::SeqCst);
-        let Some((pool, token)) = token.filter(|_| is_first) else { return self.prepare(tmpfs, files, preparations) };
+        let Some((pool, token)) = token.filter(|_| is_first) else {
+            return self.prepare(tmpfs, files, preparations);
+        };
         if !pool.reuse(files, &token) {
             self.prepare(tmpfs, files, preparations)?;
         }
@@ -146,8 +175,14 @@ impl PodVolumes {
         Ok(())
     }
 
-    fn prepare(&self, tmpfs: &Tmpfs, files: &Path, preparations: &[(String, Preparation)]) -> Result<(), ResolveError> {
-        let mut fs_group_applied = self.fs_group_applied.lock().unwrap_or_else(PoisonError::into_inner);
+    fn prepare(
+        &self,
+        tmpfs: &Tmpfs,
+        files: &Path,
+        preparations: &[(String, Preparation)],
+    ) -> Result<(), ResolveError> {
+        let mut fs_group_applied =
+            self.fs_group_applied.lock().unwrap_or_else(PoisonError::into_inner);
         let mut has_pod_dir = false;
         for (volume, preparation) in preparations {
             let setup_error = |reason: String| ResolveError::set_up(volume, reason);
@@ -156,7 +191,11 @@ impl PodVolumes {
                 has_pod_dir = true;
             }
             if let Some(reason) = setup::local_volume_error(preparation) {
-                return Err(ResolveError::Volume { step: "NewMounter initialization", volume: volume.clone(), reason });
+                return Err(ResolveError::Volume {
+                    step: "NewMounter initialization",
+                    volume: volume.clone(),
+                    reason,
+                });
             }
             let result = match preparation {
                 // As upstream, apply `fsGroup` once: it is slow on large volumes and would undo
@@ -180,23 +219,42 @@ impl PodVolumes {
     /// # Errors
     ///
     /// Fails if a source cannot be fetched or a volume cannot be set up. The next call retries.
-    pub async fn ensure_required(self: &Arc<Self>, context: &Context, pod: &Pod, spec: &PodSpec) -> Result<(), ResolveError> {
+    pub async fn ensure_required(
+        self: &Arc<Self>,
+        context: &Context,
+        pod: &Pod,
+        spec: &PodSpec,
+    ) -> Result<(), ResolveError> {
         self.required_ready.get_or_try_init(|| self.set_up_required(context, pod, spec)).await?;
         Ok(())
     }
 
-    async fn set_up_required(self: &Arc<Self>, context: &Context, pod: &Pod, spec: &PodSpec) -> Result<(), ResolveError> {
+    async fn set_up_required(
+        self: &Arc<Self>,
+        context: &Context,
+        pod: &Pod,
+        spec: &PodSpec,
+    ) -> Result<(), ResolveError> {
         // One container's volumes at a time, to use no more memory than a container start does.
         for group in required_volumes(spec) {
             let mut refs = SourceRefs::default();
             group.iter().for_each(|volume| refs.add_volume(volume));
-            let fetched = sources::fetch(context, pod, &refs).await.map_err(|error| ConfigError(format_api_error(&error)))?;
+            let fetched = sources::fetch(context, pod, &refs)
+                .await
+                .map_err(|error| ConfigError(format_api_error(&error)))?;
             let dirs = volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
-            let inputs = VolumeInputs { pod, facts: &context.facts, sources: &fetched, budget: SizeBudget::default() };
+            let inputs = VolumeInputs {
+                pod,
+                facts: &context.facts,
+                sources: &fetched,
+                budget: SizeBudget::default(),
+            };
             let preparations = preparations(spec, &group, &inputs, &dirs)?;
             context.host_paths.check_responsive(&preparations).await?;
             let tmpfs = context.memory.clone();
-            let result = self.run_blocking(move |volumes| volumes.set_up(&tmpfs, &dirs.files, &preparations, None));
+            let result = self.run_blocking(move |volumes| {
+                volumes.set_up(&tmpfs, &dirs.files, &preparations, None)
+            });
             result.await.map_err(ConfigError)??;
         }
         Ok(())
@@ -206,8 +264,10 @@ impl PodVolumes {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::fs::{self, Permissions};
-    use std::os::unix::fs::PermissionsExt;
+    use std::{
+        fs::{self, Permissions},
+        os::unix::fs::PermissionsExt,
+    };
 
     use super::*;
     use crate::resolve::volumes::HostPathKind;
@@ -220,7 +280,12 @@ mod tests {
         fs::write(&key, "x").unwrap();
         let tmpfs = Tmpfs::new(root.path().join("memory"), false);
         let group = Some(nix::unistd::getegid().as_raw());
-        let shared = Preparation::Shared { path: volume, kind: HostPathKind::Directory, group, on_mismatch: false };
+        let shared = Preparation::Shared {
+            path: volume,
+            kind: HostPathKind::Directory,
+            group,
+            on_mismatch: false,
+        };
         let preparations = [("v".to_owned(), shared)];
         // Makes the file private, starts a container and returns the file's resulting mode.
         let start_container = |pod: &PodVolumes| {
@@ -229,6 +294,9 @@ mod tests {
             fs::metadata(&key).unwrap().permissions().mode() & 0o777
         };
         let pod = PodVolumes::default();
-        assert_eq!([start_container(&pod), start_container(&pod), start_container(&PodVolumes::default())], [0o660, 0o600, 0o660]);
+        assert_eq!(
+            [start_container(&pod), start_container(&pod), start_container(&PodVolumes::default())],
+            [0o660, 0o600, 0o660]
+        );
     }
 }

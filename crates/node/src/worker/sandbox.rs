@@ -1,31 +1,47 @@
 //! Creates and removes a Pod's sandbox and its files. Logs are kept until the Pod object is
 //! deleted.
 
-use std::io;
-use std::path::PathBuf;
+use std::{io, path::PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::{Error, SandboxStatus, resolver};
 
 use super::cancellation::Cancellation;
-use crate::context::Context;
-use crate::context::events;
-use crate::context::permits::StartKind;
-use crate::host::disk;
-use crate::host::paths::uid_of_log_directory;
-use crate::pod::observed::{Observation, VolumeState};
-use crate::records;
-use crate::resolve::{dns, sandbox::sandbox_spec};
-use crate::volumes::setup;
-use crate::volumes::token_pool::TokenVolume;
+use crate::{
+    context::{Context, events, permits::StartKind},
+    host::{disk, paths::uid_of_log_directory},
+    pod::observed::{Observation, VolumeState},
+    records,
+    resolve::{dns, sandbox::sandbox_spec},
+    volumes::{setup, token_pool::TokenVolume},
+};
 
 /// Creates the Pod's namespaces, network and cgroup.
 pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -> Observation {
-    match context.permits.run_start(pod, StartKind::Sandbox, cancellation.run_unless_cancelled(try_create(context, pod))).await {
-        None => Observation::SandboxFailed { message: "sandbox creation was cancelled".into(), at: context.clock.now() },
-        Some(Ok(SandboxStatus { ip, created_at, .. })) => Observation::SandboxReady { ip, created_at },
+    match context
+        .permits
+        .run_start(
+            pod,
+            StartKind::Sandbox,
+            cancellation.run_unless_cancelled(try_create(context, pod)),
+        )
+        .await
+    {
+        None => Observation::SandboxFailed {
+            message: "sandbox creation was cancelled".into(),
+            at: context.clock.now(),
+        },
+        Some(Ok(SandboxStatus { ip, created_at, .. })) => {
+            Observation::SandboxReady { ip, created_at }
+        }
         Some(Err(message)) => {
-            events::warning(context, pod, None, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {message}"));
+            events::warning(
+                context,
+                pod,
+                None,
+                "FailedCreatePodSandBox",
+                format!("Failed to create pod sandbox: {message}"),
+            );
             Observation::SandboxFailed { message, at: context.clock.now() }
         }
     }
@@ -35,7 +51,8 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let own_network = spec.host_network != Some(true);
     let uses_cluster_dns = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
-    let cluster_dns = if own_network || uses_cluster_dns { context.network.ensure_ready().await? } else { None };
+    let cluster_dns =
+        if own_network || uses_cluster_dns { context.network.ensure_ready().await? } else { None };
     let host = match dns::needs_host(spec, cluster_dns.as_ref()) {
         true => disk::run_blocking(move || resolver::host_resolv_conf(own_network)).await?,
         false => String::new(),
@@ -44,7 +61,8 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
     if !own_network {
         context.network.prepare_host_network().await;
         // Programs resolve their own host name, and the node's name need not resolve.
-        let hostname = nix::unistd::gethostname().map_err(|error| format!("failed to read the host name: {error}"))?;
+        let hostname = nix::unistd::gethostname()
+            .map_err(|error| format!("failed to read the host name: {error}"))?;
         specification.hostname = hostname.to_string_lossy().into_owned();
     }
     context.runtime.create_sandbox(&specification).await.map_err(|error| error.to_string())
@@ -52,7 +70,11 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
 
 /// Removes the sandbox, its containers and the Pod's volumes. `token` is a volume to return to the
 /// pool.
-pub(super) async fn remove(context: &Context, uid: &str, token: Option<TokenVolume>) -> Observation {
+pub(super) async fn remove(
+    context: &Context,
+    uid: &str,
+    token: Option<TokenVolume>,
+) -> Observation {
     match context.runtime.remove_sandbox(uid).await {
         Ok(()) | Err(Error::NotFound(_)) => {}
         Err(error) => {
@@ -76,7 +98,8 @@ pub async fn remove_volumes(context: &Context, uid: &str) -> Observation {
 
 /// Removes the Pod's volumes and record.
 async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) -> io::Result<()> {
-    let (volumes, files, record) = (context.paths.volumes(uid), context.paths.files(uid), context.paths.record(uid));
+    let (volumes, files, record) =
+        (context.paths.volumes(uid), context.paths.files(uid), context.paths.record(uid));
     let memory = context.memory.clone();
     let is_pooled = token.is_some_and(|token| context.volume_pool.recycle(&files, token));
     let was_last = !is_pooled && memory.remove(&files)?;
@@ -97,14 +120,22 @@ async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) 
 /// by UID.
 pub async fn discard(context: &Context, uid: &str, logs: Option<PathBuf>) -> Observation {
     if let Err(error) = remove_files(context, uid, None).await {
-        tracing::warn!(uid, %error, "failed to remove Pod volumes and record; will retry at the next agent start");
+        tracing::warn!(
+            uid,
+            %error,
+            "failed to remove Pod volumes and record; will retry at the next agent start"
+        );
     }
     let leftovers = match logs {
         Some(logs) => vec![logs],
         None => {
             let logs = context.paths.logs();
             let names = disk::list_names(logs.clone()).await;
-            names.iter().filter(|name| uid_of_log_directory(name) == Some(uid)).map(|name| logs.join(name)).collect()
+            names
+                .iter()
+                .filter(|name| uid_of_log_directory(name) == Some(uid))
+                .map(|name| logs.join(name))
+                .collect()
         }
     };
     disk::remove_directories(leftovers).await;

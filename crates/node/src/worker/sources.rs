@@ -3,22 +3,27 @@
 //! Everything except the root CA is read fresh on each start and refresh. Missing objects are
 //! omitted, and `resolve` decides whether that is an error.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
-use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
+use k8s_openapi::api::{
+    authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec},
+    core::v1::{
+        ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount,
+    },
+};
 use kube::api::PostParams;
-use piecework_api::volume_binding::{ownership_error, ephemeral_claim_name};
-use piecework_client::Api;
-use piecework_client::path::find;
+use piecework_api::volume_binding::{ephemeral_claim_name, ownership_error};
+use piecework_client::{Api, path::find};
 
-use crate::context::Context;
-use crate::context::root_ca;
-use crate::resolve::claims;
-use crate::resolve::sources::{Sources, SourceRefs, TokenRef};
-use crate::resolve::token::renewal_time;
-use crate::volumes::atomic_writer;
+use crate::{
+    context::{Context, root_ca},
+    resolve::{
+        claims,
+        sources::{SourceRefs, Sources, TokenRef},
+        token::renewal_time,
+    },
+    volumes::atomic_writer,
+};
 
 /// The ServiceAccount of a Pod that specifies none.
 const DEFAULT_ACCOUNT: &str = "default";
@@ -28,13 +33,21 @@ const DEFAULT_ACCOUNT: &str = "default";
 /// # Errors
 ///
 /// Returns the API error if a read or token request fails. Missing objects are not errors.
-pub async fn fetch(context: &Context, pod: &Pod, refs: &SourceRefs) -> Result<Sources, kube::Error> {
+pub async fn fetch(
+    context: &Context,
+    pod: &Pod,
+    refs: &SourceRefs,
+) -> Result<Sources, kube::Error> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut sources = Sources::default();
     for name in &refs.config_maps {
         if let Some(found) = fetch_config_map(context, namespace, name).await? {
-            let mut data: BTreeMap<String, Vec<u8>> =
-                found.data.iter().flatten().map(|(key, value)| (key.clone(), value.clone().into_bytes())).collect();
+            let mut data: BTreeMap<String, Vec<u8>> = found
+                .data
+                .iter()
+                .flatten()
+                .map(|(key, value)| (key.clone(), value.clone().into_bytes()))
+                .collect();
             let binary = found.binary_data.iter().flatten();
             sources.binary.extend(binary.clone().map(|(key, _)| (name.clone(), key.clone())));
             data.extend(binary.map(|(key, value)| (key.clone(), value.0.clone())));
@@ -44,18 +57,27 @@ pub async fn fetch(context: &Context, pod: &Pod, refs: &SourceRefs) -> Result<So
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), namespace);
     for name in &refs.secrets {
         if let Some(found) = find(&secrets, name).await? {
-            let data = found.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)).collect();
+            let data = found
+                .data
+                .unwrap_or_default()
+                .into_iter()
+                .map(|(key, value)| (key, value.0))
+                .collect();
             sources.secrets.insert(name.clone(), data);
         }
     }
     for name in &refs.claims {
         sources.volumes.insert(name.clone(), fetch_volume(context, namespace, name, None).await?);
     }
-    for name in refs.ephemeral_claims.iter().map(|volume| ephemeral_claim_name(pod.metadata.name.as_deref().unwrap_or_default(), volume)) {
+    for name in refs.ephemeral_claims.iter().map(|volume| {
+        ephemeral_claim_name(pod.metadata.name.as_deref().unwrap_or_default(), volume)
+    }) {
         let found = fetch_volume(context, namespace, &name, Some(pod)).await?;
         sources.volumes.insert(name, found);
     }
-    let has_node_affinity = |volume: &PersistentVolume| volume.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some());
+    let has_node_affinity = |volume: &PersistentVolume| {
+        volume.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some())
+    };
     if sources.volumes.values().flatten().any(has_node_affinity) {
         let nodes: Api<Node> = Api::all(context.client.clone());
         sources.node = nodes.get_opt(&context.facts.node_name).await?.unwrap_or_default();
@@ -81,7 +103,9 @@ async fn fetch_volume(
 ) -> Result<Result<PersistentVolume, String>, kube::Error> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
     let Some(found) = find(&claims, claim).await? else {
-        return Ok(Err(format!("failed to fetch PVC from API server: persistentvolumeclaims {claim:?} not found")));
+        return Ok(Err(format!(
+            "failed to fetch PVC from API server: persistentvolumeclaims {claim:?} not found"
+        )));
     };
     if let Some(reason) = owner.and_then(|pod| ownership_error(&found, pod)) {
         return Ok(Err(reason));
@@ -94,11 +118,17 @@ async fn fetch_volume(
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
     Ok(match find(&volumes, name).await? {
         Some(volume) => claims::check_binding(&found, volume),
-        None => Err(format!("failed to fetch PV {name} from API server: persistentvolumes {name:?} not found")),
+        None => Err(format!(
+            "failed to fetch PV {name} from API server: persistentvolumes {name:?} not found"
+        )),
     })
 }
 
-async fn fetch_config_map(context: &Context, namespace: &str, name: &str) -> Result<Option<Arc<ConfigMap>>, kube::Error> {
+async fn fetch_config_map(
+    context: &Context,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Arc<ConfigMap>>, kube::Error> {
     let is_root_ca = name == root_ca::NAME;
     if is_root_ca && let Some(cached) = context.root_ca.get(namespace) {
         return Ok(Some(cached));
@@ -115,16 +145,27 @@ async fn fetch_config_map(context: &Context, namespace: &str, name: &str) -> Res
 /// Returns the token already in the volume, unless it is due for renewal.
 fn existing_token(context: &Context, pod: &Pod, token_ref: &TokenRef) -> Option<Vec<u8>> {
     // Cheap enough to run inline: the file is on tmpfs and does not exist before the first start.
-    let path = context.paths.files(pod.metadata.uid.as_deref().unwrap_or_default()).join(&token_ref.volume);
+    let path = context
+        .paths
+        .files(pod.metadata.uid.as_deref().unwrap_or_default())
+        .join(&token_ref.volume);
     let content = atomic_writer::read(&path, &token_ref.path)?;
     let now = context.clock.now();
     (renewal_time(&content, now)? > now).then_some(content)
 }
 
 /// Requests a new ServiceAccount token bound to the Pod.
-async fn request_token(context: &Context, pod: &Pod, token_ref: &TokenRef) -> Result<Vec<u8>, kube::Error> {
+async fn request_token(
+    context: &Context,
+    pod: &Pod,
+    token_ref: &TokenRef,
+) -> Result<Vec<u8>, kube::Error> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).filter(|name| !name.is_empty());
+    let account = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.service_account_name.as_deref())
+        .filter(|name| !name.is_empty());
     let accounts: Api<ServiceAccount> = Api::namespaced(context.client.clone(), namespace);
     let request = TokenRequest {
         spec: Some(TokenRequestSpec {
@@ -140,6 +181,8 @@ async fn request_token(context: &Context, pod: &Pod, token_ref: &TokenRef) -> Re
         }),
         ..TokenRequest::default()
     };
-    let response = accounts.create_token_request(account.unwrap_or(DEFAULT_ACCOUNT), &PostParams::default(), &request).await?;
+    let response = accounts
+        .create_token_request(account.unwrap_or(DEFAULT_ACCOUNT), &PostParams::default(), &request)
+        .await?;
     Ok(response.status.and_then(|status| status.token).map(String::into_bytes).unwrap_or_default())
 }

@@ -1,30 +1,28 @@
 //! Starts one container attempt. Retries are scheduled by the state machine.
 
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::{io, path::Path, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_client::error_log::format_api_error;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
-use super::cancellation::Cancellation;
-use super::pod_volumes::PodVolumes;
-use super::{exit, sources};
-use crate::context::Context;
-use crate::context::events;
-use crate::context::permits::StartKind;
-use crate::host::disk;
-use crate::limits::MAX_PREVIOUS_LOGS;
-use crate::pod::attempt::AttemptState;
-use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED, CANCELLED};
-use crate::resolve::ResolveError;
-use crate::resolve::container::{ContainerInputs, container_spec};
-use crate::resolve::downward::NodeFacts;
-use crate::resolve::sources::{SourceRefs, collect_refs};
-use crate::volumes::env_files;
-use crate::volumes::setup::can_run_inline;
-use crate::volumes::token_pool::TokenVolume;
+use super::{cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
+use crate::{
+    context::{Context, events, permits::StartKind},
+    host::disk,
+    limits::MAX_PREVIOUS_LOGS,
+    pod::{
+        attempt::AttemptState,
+        observed::{CANCELLED, FAILED_MOUNT, Observation, SANDBOX_CHANGED},
+    },
+    resolve::{
+        ResolveError,
+        container::{ContainerInputs, container_spec},
+        downward::NodeFacts,
+        sources::{SourceRefs, collect_refs},
+    },
+    volumes::{env_files, setup::can_run_inline, token_pool::TokenVolume},
+};
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
 const CREATE_ERROR: &str = "CreateContainerError";
@@ -46,7 +44,13 @@ pub struct StartParams {
 }
 
 /// Resolves the container's spec, sets up its volumes and starts it.
-pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt: u32, params: StartParams) -> Observation {
+pub async fn start(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    attempt: u32,
+    params: StartParams,
+) -> Observation {
     match try_start(context, pod, container, attempt, params).await {
         Ok(status) => {
             let name = container.name.as_str();
@@ -62,12 +66,30 @@ pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt:
             match &state {
                 ContainerState::Exited(exit) if exit.start_error.is_some() => {
                     let error = exit.start_error.clone().unwrap_or_default();
-                    events::normal(context, pod, name, "Created", format!("Created container: {name}"));
+                    events::normal(
+                        context,
+                        pod,
+                        name,
+                        "Created",
+                        format!("Created container: {name}"),
+                    );
                     events::warning(context, pod, Some(name), "Failed", format!("Error: {error}"));
                 }
                 _ => {
-                    events::normal(context, pod, name, "Created", format!("Created container: {name}"));
-                    events::normal(context, pod, name, "Started", format!("Started container {name}"));
+                    events::normal(
+                        context,
+                        pod,
+                        name,
+                        "Created",
+                        format!("Created container: {name}"),
+                    );
+                    events::normal(
+                        context,
+                        pod,
+                        name,
+                        "Started",
+                        format!("Started container {name}"),
+                    );
                 }
             }
             Observation::State {
@@ -83,9 +105,21 @@ pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt:
             if reason == FAILED_MOUNT {
                 events::warning(context, pod, None, FAILED_MOUNT, message.clone());
             } else if reason != CANCELLED {
-                events::warning(context, pod, Some(&container.name), "Failed", format!("Error: {message}"));
+                events::warning(
+                    context,
+                    pod,
+                    Some(&container.name),
+                    "Failed",
+                    format!("Error: {message}"),
+                );
             }
-            Observation::StartFailed { container: container.name.clone(), attempt, reason, message, at: context.clock.now() }
+            Observation::StartFailed {
+                container: container.name.clone(),
+                attempt,
+                reason,
+                message,
+                at: context.clock.now(),
+            }
         }
     }
 }
@@ -98,7 +132,10 @@ fn prune_logs(directory: &Path, oldest: u32) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
-        let run = name.to_str().and_then(|name| name.split_once(".log")).and_then(|(run, _)| run.parse::<u32>().ok());
+        let run = name
+            .to_str()
+            .and_then(|name| name.split_once(".log"))
+            .and_then(|(run, _)| run.parse::<u32>().ok());
         if run.is_some_and(|run| run < oldest) {
             std::fs::remove_file(entry.path())?;
         }
@@ -110,7 +147,9 @@ fn prune_logs(directory: &Path, oldest: u32) -> io::Result<()> {
 fn to_start_failure(error: ResolveError) -> (&'static str, String) {
     match error {
         ResolveError::Config(error) => (CONFIG_ERROR, error.0),
-        volume @ (ResolveError::Volume { .. } | ResolveError::Claim { .. }) => (FAILED_MOUNT, volume.to_string()),
+        volume @ (ResolveError::Volume { .. } | ResolveError::Claim { .. }) => {
+            (FAILED_MOUNT, volume.to_string())
+        }
     }
 }
 
@@ -131,14 +170,24 @@ async fn try_start(
         .get(&reference)
         .await
         .map_err(|error| create(error.to_string()))?
-        .ok_or_else(|| create(format!("image {reference:?} was removed before the container started")))?;
-    let refs = SourceRefs { has_no_tokens_yet: volumes.is_blank(), ..collect_refs(pod_spec, container) };
-    let mut sources = sources::fetch(context, pod, &refs).await.map_err(|error| config(format_api_error(&error)))?;
+        .ok_or_else(|| {
+            create(format!("image {reference:?} was removed before the container started"))
+        })?;
+    let refs =
+        SourceRefs { has_no_tokens_yet: volumes.is_blank(), ..collect_refs(pod_spec, container) };
+    let mut sources = sources::fetch(context, pod, &refs)
+        .await
+        .map_err(|error| config(format_api_error(&error)))?;
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    sources.file_values = env_files::read_values(container, context.paths.volumes(uid)).await.map_err(config)?;
+    sources.file_values =
+        env_files::read_values(container, context.paths.volumes(uid)).await.map_err(config)?;
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let links = context.network.links(namespace, host_network, pod_spec.enable_service_links != Some(false)).await.map_err(config)?;
+    let links = context
+        .network
+        .links(namespace, host_network, pod_spec.enable_service_links != Some(false))
+        .await
+        .map_err(config)?;
     let inputs = ContainerInputs {
         pod,
         container,
@@ -152,29 +201,47 @@ async fn try_start(
         log_path: context.paths.log(pod, &container.name, attempt),
     };
     let target_container = match target {
-        Some(Target { name, id: None }) => return Err(config(format!("unable to find target container {name}"))),
+        Some(Target { name, id: None }) => {
+            return Err(config(format!("unable to find target container {name}")));
+        }
         target => target.and_then(|target| target.id),
     };
     let (specification, plan) = container_spec(&inputs).map_err(to_start_failure)?;
     context.host_paths.check_responsive(&plan.preparations).await.map_err(to_start_failure)?;
     if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
-        let prune = move || prune_logs(&logs, attempt - MAX_PREVIOUS_LOGS).map_err(|error| format!("{}: {error}", logs.display()));
+        let prune = move || {
+            prune_logs(&logs, attempt - MAX_PREVIOUS_LOGS)
+                .map_err(|error| format!("{}: {error}", logs.display()))
+        };
         disk::run_blocking(prune).await.flatten().map_err(create)?;
     }
     let (memory, files) = (context.memory.clone(), context.paths.files(uid));
     let inline = can_run_inline(pod_spec, &plan.preparations) && memory.is_ready();
-    let (pool, token) = (Arc::clone(&context.volume_pool), TokenVolume::from_pod(pod, &plan.preparations));
+    let (pool, token) =
+        (Arc::clone(&context.volume_pool), TokenVolume::from_pod(pod, &plan.preparations));
     let prepare = move |volumes: &PodVolumes| {
-        volumes.set_up(&memory, &files, &plan.preparations, token.map(|token| (&*pool, token))).map_err(to_start_failure)?;
+        volumes
+            .set_up(&memory, &files, &plan.preparations, token.map(|token| (&*pool, token)))
+            .map_err(to_start_failure)?;
         crate::volumes::mount_points::create(&plan.mounts, &files)
             .map_err(|error| create(format!("failed to create a nested mount point: {error}")))
     };
-    if inline { prepare(&volumes) } else { volumes.run_blocking(prepare).await.map_err(create)? }?;
+    if inline {
+        prepare(&volumes)
+    } else {
+        volumes.run_blocking(prepare).await.map_err(create)?
+    }?;
     let specification = ContainerSpec { target_container, ..specification };
-    let started = context.permits.run_start(pod, StartKind::Container, cancellation.run_unless_cancelled(context.runtime.start_container(&specification)));
+    let started = context.permits.run_start(
+        pod,
+        StartKind::Container,
+        cancellation.run_unless_cancelled(context.runtime.start_container(&specification)),
+    );
     started.await.ok_or((CANCELLED, String::new()))?.map_err(|error| match error {
-        piecework_runtime::Error::NotFound(id) if id == uid => (SANDBOX_CHANGED, "the Pod's sandbox has died and will be recreated".into()),
+        piecework_runtime::Error::NotFound(id) if id == uid => {
+            (SANDBOX_CHANGED, "the Pod's sandbox has died and will be recreated".into())
+        }
         error => create(error.to_string()),
     })
 }

@@ -4,28 +4,31 @@
 //! A refresh runs when a token is due, when the Pod's metadata changes, and periodically, as in the
 //! kubelet. Polling is cheaper than a watch per ConfigMap per Pod.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::clock::Clock;
-use piecework_client::clock_jump::CLOCK_CHECK_INTERVAL;
-use piecework_client::error_log::format_api_error;
+use piecework_client::{
+    backoff::{Backoff, RetryLimits},
+    clock::Clock,
+    clock_jump::CLOCK_CHECK_INTERVAL,
+    error_log::format_api_error,
+};
 use tokio::sync::watch;
 
-use super::pod_volumes::PodVolumes;
-use super::sources;
-use crate::context::Context;
-use crate::context::root_ca;
-use crate::host::disk;
-use crate::limits::{MAX_CLOCK_SKEW, VOLUME_REFRESH_PERIOD, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
-use crate::resolve::projected::VolumeInputs;
-use crate::resolve::sources::{Sources, SourceRefs};
-use crate::resolve::token::{renewal_time, renewal_time_since};
-use crate::resolve::volumes;
-use crate::volumes::atomic_writer;
+use super::{pod_volumes::PodVolumes, sources};
+use crate::{
+    context::{Context, root_ca},
+    host::disk,
+    limits::{MAX_CLOCK_SKEW, VOLUME_REFRESH_PERIOD, WRITE_RETRY_BASE, WRITE_RETRY_CAP},
+    resolve::{
+        projected::VolumeInputs,
+        sources::{SourceRefs, Sources},
+        token::{renewal_time, renewal_time_since},
+        volumes,
+    },
+    volumes::atomic_writer,
+};
 
 /// Returns `true` if the Pod has a volume that needs refreshing.
 pub fn is_needed(pod: &Pod) -> bool {
@@ -35,7 +38,10 @@ pub fn is_needed(pod: &Pod) -> bool {
 fn refreshable_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
     volumes.into_iter().flatten().filter(|volume| {
-        volume.projected.is_some() || volume.downward_api.is_some() || volume.config_map.is_some() || volume.secret.is_some()
+        volume.projected.is_some()
+            || volume.downward_api.is_some()
+            || volume.config_map.is_some()
+            || volume.secret.is_some()
     })
 }
 
@@ -50,24 +56,43 @@ fn follows_objects(pod: &Pod) -> bool {
 /// Returns `true` if any file exposes the Pod's labels or annotations.
 fn follows_metadata(pod: &Pod) -> bool {
     refreshable_volumes(pod).any(|volume| {
-        let projections = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
-        let projected = projections.filter_map(|source| source.downward_api.as_ref()?.items.as_ref());
-        let items = volume.downward_api.iter().filter_map(|source| source.items.as_ref()).chain(projected).flatten();
-        let mut paths = items.filter_map(|item| item.field_ref.as_ref()).map(|field| &field.field_path);
-        paths.any(|path| path.starts_with("metadata.labels") || path.starts_with("metadata.annotations"))
+        let projections =
+            volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        let projected =
+            projections.filter_map(|source| source.downward_api.as_ref()?.items.as_ref());
+        let items = volume
+            .downward_api
+            .iter()
+            .filter_map(|source| source.items.as_ref())
+            .chain(projected)
+            .flatten();
+        let mut paths =
+            items.filter_map(|item| item.field_ref.as_ref()).map(|field| &field.field_path);
+        paths.any(|path| {
+            path.starts_with("metadata.labels") || path.starts_with("metadata.annotations")
+        })
     })
 }
 
 /// Refreshes the volumes until the Pod is deleted. The worker aborts this when no container is
 /// running.
-pub async fn run(context: Arc<Context>, mut updates: watch::Receiver<Option<Arc<Pod>>>, shared: Arc<PodVolumes>) {
+pub async fn run(
+    context: Arc<Context>,
+    mut updates: watch::Receiver<Option<Arc<Pod>>>,
+    shared: Arc<PodVolumes>,
+) {
     let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
     let Some(mut pod) = updates.borrow_and_update().clone() else { return };
     // The files were current at container start, and token times can be read from them after an
     // agent restart. The Pod's metadata may have changed since, though.
-    let mut due = if follows_metadata(&pod) { Some(context.clock.now()) } else { next_renewal_on_disk(&context, &pod) };
+    let mut due = if follows_metadata(&pod) {
+        Some(context.clock.now())
+    } else {
+        next_renewal_on_disk(&context, &pod)
+    };
     let period = follows_objects(&pod).then_some(VOLUME_REFRESH_PERIOD);
-    let cap_to_period = |due| earliest(due, period.and_then(|period| context.clock.now().checked_add(period).ok()));
+    let cap_to_period =
+        |due| earliest(due, period.and_then(|period| context.clock.now().checked_add(period).ok()));
     due = cap_to_period(due);
     loop {
         if !wait(&*context.clock, due, &mut updates, &mut pod).await {
@@ -75,11 +100,16 @@ pub async fn run(context: Arc<Context>, mut updates: watch::Receiver<Option<Arc<
         }
         match refresh(&context, &pod, &shared).await {
             Ok(next) => {
-                backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
+                backoff =
+                    Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
                 due = cap_to_period(next);
             }
             Err(error) => {
-                tracing::warn!(uid = pod.metadata.uid.as_deref(), error, "failed to refresh volume; retrying");
+                tracing::warn!(
+                    uid = pod.metadata.uid.as_deref(),
+                    error,
+                    "failed to refresh volume; retrying"
+                );
                 due = context.clock.now().checked_add(backoff.fail()).ok();
             }
         }
@@ -88,14 +118,21 @@ pub async fn run(context: Arc<Context>, mut updates: watch::Receiver<Option<Arc<
 
 /// Waits until `due` or until labels or annotations change, keeping `pod` current. Returns `false`
 /// if the Pod was deleted.
-async fn wait(clock: &dyn Clock, due: Option<Timestamp>, updates: &mut watch::Receiver<Option<Arc<Pod>>>, pod: &mut Arc<Pod>) -> bool {
+async fn wait(
+    clock: &dyn Clock,
+    due: Option<Timestamp>,
+    updates: &mut watch::Receiver<Option<Arc<Pod>>>,
+    pod: &mut Arc<Pod>,
+) -> bool {
     // Reuse one future across Pod updates; a new one would miss a backward clock jump.
     let mut due = std::pin::pin!(sleep_until_wall_clock(clock, due));
     loop {
         tokio::select! {
             biased;
             changed = updates.changed() => {
-                let Some(new) = changed.ok().and_then(|()| updates.borrow_and_update().clone()) else { return false };
+                let Some(new) = changed.ok().and_then(
+                    |()| updates.borrow_and_update().clone()
+                ) else { return false };
                 let same = new.metadata.labels == pod.metadata.labels && new.metadata.annotations == pod.metadata.annotations;
                 *pod = new;
                 if !same {
@@ -126,7 +163,11 @@ async fn sleep_until_wall_clock(clock: &dyn Clock, due: Option<Timestamp>) {
 
 /// Refreshes all volumes and returns the earliest token renewal time. A failing volume is left
 /// unchanged and does not block the others, which may hold tokens.
-async fn refresh(context: &Context, pod: &Pod, shared: &Arc<PodVolumes>) -> Result<Option<Timestamp>, String> {
+async fn refresh(
+    context: &Context,
+    pod: &Pod,
+    shared: &Arc<PodVolumes>,
+) -> Result<Option<Timestamp>, String> {
     let mut due = None;
     let mut failure = None;
     for volume in refreshable_volumes(pod) {
@@ -138,8 +179,14 @@ async fn refresh(context: &Context, pod: &Pod, shared: &Arc<PodVolumes>) -> Resu
     failure.map_or(Ok(due), Err)
 }
 
-async fn refresh_one(context: &Context, pod: &Pod, volume: &Volume, shared: &Arc<PodVolumes>) -> Result<Option<Timestamp>, String> {
-    let path = context.paths.files(pod.metadata.uid.as_deref().unwrap_or_default()).join(&volume.name);
+async fn refresh_one(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    shared: &Arc<PodVolumes>,
+) -> Result<Option<Timestamp>, String> {
+    let path =
+        context.paths.files(pod.metadata.uid.as_deref().unwrap_or_default()).join(&volume.name);
     let directory = path.clone();
     // Volumes that no container mounts are never created.
     if !disk::run_blocking(move || directory.is_dir()).await? {
@@ -148,8 +195,14 @@ async fn refresh_one(context: &Context, pod: &Pod, volume: &Volume, shared: &Arc
     let mut refs = SourceRefs::default();
     refs.add_volume(volume);
     let start = context.clock.now();
-    let fetched = sources::fetch(context, pod, &refs).await.map_err(|error| format_api_error(&error))?;
-    let inputs = VolumeInputs { pod, facts: &context.facts, sources: &fetched, budget: volumes::SizeBudget::default() };
+    let fetched =
+        sources::fetch(context, pod, &refs).await.map_err(|error| format_api_error(&error))?;
+    let inputs = VolumeInputs {
+        pod,
+        facts: &context.facts,
+        sources: &fetched,
+        budget: volumes::SizeBudget::default(),
+    };
     let files = volumes::api_files(volume, &inputs).map_err(|error| error.0)?;
     let group = pod.spec.as_ref().and_then(volumes::fs_group);
     let written = shared.run_blocking(move |shared| {
@@ -166,9 +219,13 @@ fn next_renewal_on_disk(context: &Context, pod: &Pod) -> Option<Timestamp> {
     refreshable_volumes(pod).for_each(|volume| refs.add_volume(volume));
     let mut due = None;
     for token in &refs.tokens {
-        let path = context.paths.files(pod.metadata.uid.as_deref().unwrap_or_default()).join(&token.volume);
+        let path = context
+            .paths
+            .files(pod.metadata.uid.as_deref().unwrap_or_default())
+            .join(&token.volume);
         // Only mounted volumes exist. The file is small and usually on tmpfs, so read it inline.
-        let content = path.is_dir().then(|| atomic_writer::read(&path, &token.path).unwrap_or_default());
+        let content =
+            path.is_dir().then(|| atomic_writer::read(&path, &token.path).unwrap_or_default());
         if let Some(content) = content {
             let now = context.clock.now();
             due = earliest(due, Some(renewal_time(&content, now).unwrap_or(now)));
@@ -214,18 +271,25 @@ mod tests {
         let mut due = Box::pin(sleep_until_wall_clock(&clock, at(4010)));
         assert!(timeout(Duration::from_secs(5), &mut due).await.is_err());
         clock.0.store(1000, Ordering::Relaxed);
-        assert!(timeout(Duration::from_secs(10), &mut due).await.is_ok(), "a backward jump must not extend the wait");
+        assert!(
+            timeout(Duration::from_secs(10), &mut due).await.is_ok(),
+            "a backward jump must not extend the wait"
+        );
         let mut due = Box::pin(sleep_until_wall_clock(&clock, at(3885)));
         assert!(timeout(CLOCK_CHECK_INTERVAL, &mut due).await.is_err());
         clock.0.store(0, Ordering::Relaxed);
-        assert!(timeout(2 * CLOCK_CHECK_INTERVAL, &mut due).await.is_ok(), "a large backward jump triggers a refresh");
+        assert!(
+            timeout(2 * CLOCK_CHECK_INTERVAL, &mut due).await.is_ok(),
+            "a large backward jump triggers a refresh"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn pod_update_does_not_mask_backward_clock_jump() {
         let (clock, mut pod) = (ManualClock(AtomicI64::new(20_000)), Arc::<Pod>::default());
         let (versions, mut updates) = watch::channel(Some(pod.clone()));
-        let mut waiting = Box::pin(wait(&clock, Timestamp::from_second(23_000).ok(), &mut updates, &mut pod));
+        let mut waiting =
+            Box::pin(wait(&clock, Timestamp::from_second(23_000).ok(), &mut updates, &mut pod));
         assert!(timeout(CLOCK_CHECK_INTERVAL / 2, &mut waiting).await.is_err());
         clock.0.store(10_000, Ordering::Relaxed);
         versions.send_modify(|_| {});

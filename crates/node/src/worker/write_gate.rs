@@ -14,7 +14,11 @@ pub struct Gate {
 
 impl Gate {
     pub fn new() -> Self {
-        Gate { busy: false, not_before: None, backoff: Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP }) }
+        Gate {
+            busy: false,
+            not_before: None,
+            backoff: Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP }),
+        }
     }
 
     /// Returns `true` if a new write may start.

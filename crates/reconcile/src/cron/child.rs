@@ -1,8 +1,6 @@
 //! Builds the Job for a CronJob's scheduled time and its status entry (spec/jobs.md 7.6). The Job's
 //! deterministic name prevents duplicates.
 
-use super::{history, schedule::RunTimes};
-use crate::{job::indexed, ownership};
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::{
     api::{
@@ -12,6 +10,9 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use piecework_api::{cron::Pattern, names};
+
+use super::{history, schedule::RunTimes};
+use crate::{job::indexed, ownership};
 
 /// Job annotation with the scheduled time, in the CronJob's time zone.
 pub const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -30,12 +31,21 @@ pub fn name(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> Strin
     }
     let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| indexed::is_indexed(spec));
     let last_index = indexed.map(|spec| spec.completions.unwrap_or(1).max(1) - 1);
-    if last_index.is_none_or(|index| names::dns_label(&format!("{seconds}-{index}")).is_empty()) { seconds } else { hexadecimal }
+    if last_index.is_none_or(|index| names::dns_label(&format!("{seconds}-{index}")).is_empty()) {
+        seconds
+    } else {
+        hexadecimal
+    }
 }
 
 fn candidate_names(cron_job: &CronJob, scheduled: Timestamp) -> [String; 3] {
-    let (prefix, seconds) = (cron_job.metadata.name.as_deref().unwrap_or_default(), scheduled.as_second());
-    [format!("{prefix}-{}", seconds.div_euclid(MINUTE)), format!("{prefix}-{seconds}"), format!("{prefix}-{seconds:x}")]
+    let (prefix, seconds) =
+        (cron_job.metadata.name.as_deref().unwrap_or_default(), scheduled.as_second());
+    [
+        format!("{prefix}-{}", seconds.div_euclid(MINUTE)),
+        format!("{prefix}-{seconds}"),
+        format!("{prefix}-{seconds:x}"),
+    ]
 }
 
 /// Builds the Job for the `scheduled` time from the CronJob's template.
@@ -58,7 +68,8 @@ pub fn build_job(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> 
 /// Formats the time as RFC 3339 in the CronJob's time zone, or UTC if it has none.
 fn format_timestamp(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> String {
     let has_zone = cron_job.spec.time_zone.is_some();
-    let offset = if has_zone { times.zone.to_offset(scheduled) } else { TimeZone::UTC.to_offset(scheduled) };
+    let offset =
+        if has_zone { times.zone.to_offset(scheduled) } else { TimeZone::UTC.to_offset(scheduled) };
     if offset.is_zero() {
         return scheduled.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     }
@@ -68,13 +79,16 @@ fn format_timestamp(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) 
 /// Returns the time that the Job was scheduled for, or `None` if this controller did not create it.
 /// The name and annotation must agree.
 pub fn scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
-    let scheduled: Timestamp = job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
+    let scheduled: Timestamp =
+        job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
     candidate_names(cron_job, scheduled).contains(job.metadata.name.as_ref()?).then_some(scheduled)
 }
 
 /// Returns `true` if the CronJob is the Job's controller, matching by UID.
 pub fn is_controlled(cron_job: &CronJob, job: &Job) -> bool {
-    ownership::controller(&job.metadata).is_some_and(|owner| owner.kind == "CronJob" && owner.uid == ownership::uid(&cron_job.metadata))
+    ownership::controller(&job.metadata).is_some_and(|owner| {
+        owner.kind == "CronJob" && owner.uid == ownership::uid(&cron_job.metadata)
+    })
 }
 
 /// Returns the status after creating the Job for `scheduled`. An unfinished Job is added to
@@ -84,7 +98,9 @@ pub fn with_started_job(status: &CronJobStatus, job: &Job, scheduled: Timestamp)
     advance_schedule_time(&mut status, scheduled);
     let uid = ownership::uid(&job.metadata);
     let active = status.active.get_or_insert_default();
-    if history::succeeded(job).is_none() && !active.iter().any(|entry| entry.uid.as_deref() == Some(uid)) {
+    if history::succeeded(job).is_none()
+        && !active.iter().any(|entry| entry.uid.as_deref() == Some(uid))
+    {
         active.push(active_entry(job));
     }
     status.active = status.active.filter(|active| !active.is_empty());

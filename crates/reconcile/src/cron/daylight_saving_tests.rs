@@ -1,14 +1,16 @@
 //! Runs and Events around clock changes, under both daylight saving policies (spec/jobs.md 7.2).
 #![allow(clippy::unwrap_used)]
 
+use piecework_api::cron::annotations::DAYLIGHT_SAVING;
+use serde_json::json;
+
 use super::{
     scenario_tests::{cron_job, settings},
     *,
 };
-use piecework_api::cron::annotations::DAYLIGHT_SAVING;
-use serde_json::json;
 
-/// Follows the controller's timer for a day from `from`. Lists runs and Events with their UTC times.
+/// Follows the controller's timer for a day from `from`. Lists runs and Events with their UTC
+/// times.
 fn follow(schedule: &str, zone: &str, policy: &str, from: &str) -> Vec<String> {
     let mut now: Timestamp = format!("2026-{from}:00Z").parse().unwrap();
     let end = now + SignedDuration::from_hours(24);
@@ -18,7 +20,11 @@ fn follow(schedule: &str, zone: &str, policy: &str, from: &str) -> Vec<String> {
     while now < end {
         let plan = reconcile(&cron, &[], &BTreeSet::new(), &settings(), now);
         for event in plan.events.iter().filter(|event| published.insert(event.message.clone())) {
-            log.push(format!("{} {}", now.strftime("%H:%M"), event.reason.trim_start_matches("DaylightSaving")));
+            log.push(format!(
+                "{} {}",
+                now.strftime("%H:%M"),
+                event.reason.trim_start_matches("DaylightSaving")
+            ));
         }
         if let Some(Stage::Start(start)) = plan.stages.last() {
             log.push(format!("{} run", start.planned.strftime("%H:%M")));
@@ -38,7 +44,13 @@ fn fixed_hours_around_a_clock_change() {
         ("0 2,3 * * *", berlin, spring, "01:00 Skipped, 01:00 run", "01:00 Adjusted, 01:00 run"),
         ("0 3 * * *", berlin, spring, "01:00 run", "01:00 run"),
         ("30 2 * * MON", berlin, spring, "", ""),
-        ("30 2 * * *", berlin, autumn, "00:30 run, 01:30 Repeated, 01:30 run", "00:30 run, 01:30 Adjusted"),
+        (
+            "30 2 * * *",
+            berlin,
+            autumn,
+            "00:30 run, 01:30 Repeated, 01:30 run",
+            "00:30 run, 01:30 Adjusted",
+        ),
         ("0 3 * * *", berlin, autumn, "02:00 run", "02:00 run"),
         (
             "0,59 2 * * *",
@@ -49,11 +61,30 @@ fn fixed_hours_around_a_clock_change() {
         ),
         // Changes at midnight, and by half an hour.
         ("@daily", "America/Santiago", "09-05T12:00", "04:00 Skipped", "04:00 Adjusted, 04:00 run"),
-        ("30 23 * * *", "America/Santiago", "04-04T12:00", "02:30 run, 03:30 Repeated, 03:30 run", "02:30 run, 03:30 Adjusted"),
-        ("15 2 * * *", "Australia/Lord_Howe", "10-03T00:00", "15:30 Skipped", "15:30 Adjusted, 15:30 run"),
-        ("45 1 * * *", "Australia/Lord_Howe", "04-04T00:00", "14:45 run, 15:15 Repeated, 15:15 run", "14:45 run, 15:15 Adjusted"),
+        (
+            "30 23 * * *",
+            "America/Santiago",
+            "04-04T12:00",
+            "02:30 run, 03:30 Repeated, 03:30 run",
+            "02:30 run, 03:30 Adjusted",
+        ),
+        (
+            "15 2 * * *",
+            "Australia/Lord_Howe",
+            "10-03T00:00",
+            "15:30 Skipped",
+            "15:30 Adjusted, 15:30 run",
+        ),
+        (
+            "45 1 * * *",
+            "Australia/Lord_Howe",
+            "04-04T00:00",
+            "14:45 run, 15:15 Repeated, 15:15 run",
+            "14:45 run, 15:15 Adjusted",
+        ),
     ] {
-        let found = ["wall-clock", "once-a-day"].map(|policy| follow(schedule, zone, policy, from).join(", "));
+        let found = ["wall-clock", "once-a-day"]
+            .map(|policy| follow(schedule, zone, policy, from).join(", "));
         assert_eq!(found, [wall_clock, once_a_day], "{schedule} in {zone} from {from}");
     }
 }
@@ -62,13 +93,21 @@ fn fixed_hours_around_a_clock_change() {
 fn hourly_schedules_and_intervals_are_unaffected() {
     for (schedule, runs) in [("30 * * * *", 24), ("@every 1h", 23)] {
         for from in ["03-28T12:00", "10-24T12:00"] {
-            let [wall_clock, once_a_day] = ["wall-clock", "once-a-day"].map(|policy| follow(schedule, "Europe/Berlin", policy, from));
-            assert_eq!((wall_clock.len(), &wall_clock), (runs, &once_a_day), "{schedule} from {from}");
+            let [wall_clock, once_a_day] = ["wall-clock", "once-a-day"]
+                .map(|policy| follow(schedule, "Europe/Berlin", policy, from));
+            assert_eq!(
+                (wall_clock.len(), &wall_clock),
+                (runs, &once_a_day),
+                "{schedule} from {from}"
+            );
         }
     }
 }
 
 #[test]
 fn an_invalid_policy_is_reported_and_stops_no_run() {
-    assert_eq!(follow("0 3 * * *", "Etc/UTC", "yes", "01-01T00:00"), ["00:00 InvalidDaylightSaving", "03:00 run"]);
+    assert_eq!(
+        follow("0 3 * * *", "Etc/UTC", "yes", "01-01T00:00"),
+        ["00:00 InvalidDaylightSaving", "03:00 run"]
+    );
 }

@@ -1,15 +1,18 @@
 //! Selects finished Jobs that exceed a CronJob's history limits (spec/jobs.md 7.5).
 
+use std::sync::Arc;
+
+use k8s_openapi::api::batch::v1::{CronJobSpec, Job};
+
 use crate::{
     job::conditions::{self, COMPLETE},
     ownership::ObjectRef,
 };
-use k8s_openapi::api::batch::v1::{CronJobSpec, Job};
-use std::sync::Arc;
 
 /// Returns whether the Job succeeded, or `None` if it is still running.
 pub fn succeeded(job: &Job) -> Option<bool> {
-    let complete = job.status.as_ref().is_some_and(|status| conditions::find_true(status, COMPLETE).is_some());
+    let complete =
+        job.status.as_ref().is_some_and(|status| conditions::find_true(status, COMPLETE).is_some());
     conditions::is_finished(job).then_some(complete)
 }
 
@@ -20,9 +23,14 @@ pub fn jobs_over_limit(spec: &CronJobSpec, children: &[&Arc<Job>]) -> Vec<Object
         .into_iter()
         .filter_map(|(success, limit)| Some((success, usize::try_from(limit?).ok()?)))
         .flat_map(|(success, limit)| {
-            let mut finished: Vec<&Arc<Job>> = children.iter().copied().filter(|job| succeeded(job) == Some(success)).collect();
+            let mut finished: Vec<&Arc<Job>> =
+                children.iter().copied().filter(|job| succeeded(job) == Some(success)).collect();
             finished.sort_by_key(|job| {
-                let started = job.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
+                let started = job
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.start_time.as_ref())
+                    .map(|time| time.0);
                 (started.is_none(), started, job.metadata.name.clone())
             });
             finished.truncate(finished.len().saturating_sub(limit));

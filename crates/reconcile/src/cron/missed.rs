@@ -2,8 +2,9 @@
 //!
 //! Only the most recent missed run is started. The caller applies the concurrency policy.
 
-use super::schedule::RunTimes;
 use jiff::{SignedDuration, Timestamp};
+
+use super::schedule::RunTimes;
 
 /// A `TooManyMissedTimes` Event is emitted above this many missed runs (spec/jobs.md, appendix B).
 pub const MISSED_RUNS_WARNING_THRESHOLD: i64 = 100;
@@ -25,9 +26,15 @@ pub enum Due {
 ///
 /// `since` is the time of the last run, the last schedule edit or the creation. Scheduled times are
 /// at least a second apart, so upstream's check for shorter intervals is not needed.
-pub fn find_due_run(times: &RunTimes, since: Timestamp, deadline_seconds: Option<i64>, now: Timestamp) -> Due {
-    let earliest =
-        deadline_seconds.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok()).map_or(since, |cutoff| cutoff.max(since));
+pub fn find_due_run(
+    times: &RunTimes,
+    since: Timestamp,
+    deadline_seconds: Option<i64>,
+    now: Timestamp,
+) -> Due {
+    let earliest = deadline_seconds
+        .and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok())
+        .map_or(since, |cutoff| cutoff.max(since));
     let Some(first) = times.next(earliest) else { return Due::Never };
     if now < first {
         return match times.latest(since, now) {
@@ -39,6 +46,7 @@ pub fn find_due_run(times: &RunTimes, since: Timestamp, deadline_seconds: Option
         Some(second) if second <= now => second,
         _ => return Due::Run { planned: first, missed: 0 },
     };
-    let missed = (now.as_second() - first.as_second()) / (second.as_second() - first.as_second()) + 1;
+    let missed =
+        (now.as_second() - first.as_second()) / (second.as_second() - first.as_second()) + 1;
     Due::Run { planned: times.latest(first, now).unwrap_or(second), missed }
 }

@@ -21,7 +21,8 @@ mod scenario_tests;
 #[cfg(test)]
 mod schedule_tests;
 
-use crate::ownership::{self, ObjectRef};
+use std::{collections::BTreeSet, sync::Arc};
+
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use k8s_openapi::{
     api::{
@@ -34,7 +35,8 @@ use missed::{Due, MISSED_RUNS_WARNING_THRESHOLD};
 use piecework_api::cron::{self, Schedule};
 pub use plan::{Event, Plan, Stage, Start};
 use schedule::RunTimes;
-use std::{collections::BTreeSet, sync::Arc};
+
+use crate::ownership::{self, ObjectRef};
 
 /// Delay added to the scheduled time so that the sync never runs early (spec/jobs.md 7.3).
 pub const SCHEDULE_SLACK: SignedDuration = SignedDuration::from_millis(100);
@@ -53,7 +55,9 @@ pub struct Settings {
 /// stale and should be fetched again before reconciling.
 pub fn has_unlisted_job(cron_job: &CronJob, jobs: &[Arc<Job>]) -> bool {
     let listed = active_uids(cron_job.status.as_ref());
-    children(cron_job, jobs).iter().any(|job| history::succeeded(job).is_none() && !listed.contains(ownership::uid(&job.metadata)))
+    children(cron_job, jobs).iter().any(|job| {
+        history::succeeded(job).is_none() && !listed.contains(ownership::uid(&job.metadata))
+    })
 }
 
 /// Returns the entries of `status.active` whose Job is not in the cache.
@@ -61,16 +65,26 @@ pub fn has_unlisted_job(cron_job: &CronJob, jobs: &[Arc<Job>]) -> bool {
 /// The caller fetches each one and passes the UIDs of those deleted or recreated to [`reconcile`]
 /// as `gone`.
 pub fn uncached_active_jobs(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<ObjectReference> {
-    let cached_uids: BTreeSet<&str> = jobs.iter().map(|job| ownership::uid(&job.metadata)).collect();
+    let cached_uids: BTreeSet<&str> =
+        jobs.iter().map(|job| ownership::uid(&job.metadata)).collect();
     let active = cron_job.status.iter().flat_map(|status| status.active.iter().flatten());
-    active.filter(|entry| !cached_uids.contains(entry.uid.as_deref().unwrap_or_default())).cloned().collect()
+    active
+        .filter(|entry| !cached_uids.contains(entry.uid.as_deref().unwrap_or_default()))
+        .cloned()
+        .collect()
 }
 
 /// Computes the plan for `cron_job` at `now`.
 ///
 /// `jobs` must include every Job it controls. `gone` holds the UIDs in `status.active` that no
 /// longer exist.
-pub fn reconcile(cron_job: &CronJob, jobs: &[Arc<Job>], gone: &BTreeSet<String>, settings: &Settings, now: Timestamp) -> Plan {
+pub fn reconcile(
+    cron_job: &CronJob,
+    jobs: &[Arc<Job>],
+    gone: &BTreeSet<String>,
+    settings: &Settings,
+    now: Timestamp,
+) -> Plan {
     let mut plan = Plan::default();
     let spec = &cron_job.spec;
     let children = children(cron_job, jobs);
@@ -79,8 +93,9 @@ pub fn reconcile(cron_job: &CronJob, jobs: &[Arc<Job>], gone: &BTreeSet<String>,
     let mut status_events = Vec::new();
     observe_jobs(cron_job, &children, &mut status, &mut plan.events, &mut status_events);
     remove_missing_jobs(gone, &mut status, &mut status_events);
-    let start = resolve_schedule(cron_job, schedule_anchor(cron_job, &status), settings, &mut plan.events)
-        .and_then(|times| select_run(cron_job, &status, &times, now, &mut plan));
+    let start =
+        resolve_schedule(cron_job, schedule_anchor(cron_job, &status), settings, &mut plan.events)
+            .and_then(|times| select_run(cron_job, &status, &times, now, &mut plan));
     status.active = status.active.filter(|active| !active.is_empty());
     if status != stored {
         plan.stages.push(Stage::WriteStatus { status: status.clone(), events: status_events });
@@ -93,7 +108,9 @@ pub fn reconcile(cron_job: &CronJob, jobs: &[Arc<Job>], gone: &BTreeSet<String>,
         if spec.concurrency_policy.as_deref() == Some("Replace")
             && let Some(active) = status.active.take()
         {
-            plan.stages.push(Stage::DeleteJobs(active.iter().map(|entry| job_ref(cron_job, entry)).collect()));
+            plan.stages.push(Stage::DeleteJobs(
+                active.iter().map(|entry| job_ref(cron_job, entry)).collect(),
+            ));
         }
         plan.stages.push(Stage::Start(Box::new(Start { job, planned, status })));
     }
@@ -102,65 +119,98 @@ pub fn reconcile(cron_job: &CronJob, jobs: &[Arc<Job>], gone: &BTreeSet<String>,
 
 /// Returns the Jobs controlled by the CronJob, in a deterministic order.
 fn children<'a>(cron_job: &CronJob, jobs: &'a [Arc<Job>]) -> Vec<&'a Arc<Job>> {
-    let mut children: Vec<&Arc<Job>> =
-        jobs.iter().filter(|job| job.metadata.namespace == cron_job.metadata.namespace && child::is_controlled(cron_job, job)).collect();
-    children.sort_by_key(|job| (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata)));
+    let mut children: Vec<&Arc<Job>> = jobs
+        .iter()
+        .filter(|job| {
+            job.metadata.namespace == cron_job.metadata.namespace
+                && child::is_controlled(cron_job, job)
+        })
+        .collect();
+    children.sort_by_key(|job| {
+        (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata))
+    });
     children
 }
 
 /// Returns the UIDs in `status.active` as a set, since there can be thousands if Jobs never finish.
 fn active_uids(status: Option<&CronJobStatus>) -> BTreeSet<String> {
-    status.iter().flat_map(|status| status.active.iter().flatten()).filter_map(|entry| entry.uid.clone()).collect()
+    status
+        .iter()
+        .flat_map(|status| status.active.iter().flatten())
+        .filter_map(|entry| entry.uid.clone())
+        .collect()
 }
 
 /// Updates `status` from the state of the Jobs (7.3, step 2).
 ///
 /// A Job that was created but not recorded before a crash is recorded now. Otherwise `Forbid` could
 /// be violated, and history cleanup could erase the only evidence of the run.
-fn observe_jobs(cron_job: &CronJob, children: &[&Arc<Job>], status: &mut CronJobStatus, events: &mut Vec<Event>, status_events: &mut Vec<Event>) {
+fn observe_jobs(
+    cron_job: &CronJob,
+    children: &[&Arc<Job>],
+    status: &mut CronJobStatus,
+    events: &mut Vec<Event>,
+    status_events: &mut Vec<Event>,
+) {
     let listed = active_uids(Some(status));
     let mut finished_uids = BTreeSet::new();
     for job in children {
-        let (name, uid) = (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata));
+        let (name, uid) =
+            (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata));
         let (outcome, planned) = (history::succeeded(job), child::scheduled_time(cron_job, job));
         // A replaced Job was removed from `status.active` on purpose, but a finalizer may delay its
         // deletion.
-        let replaced = cron_job.spec.concurrency_policy.as_deref() == Some("Replace") && job.metadata.deletion_timestamp.is_some();
+        let replaced = cron_job.spec.concurrency_policy.as_deref() == Some("Replace")
+            && job.metadata.deletion_timestamp.is_some();
         if let Some(planned) = planned {
             child::advance_schedule_time(status, planned);
         }
         match (outcome, listed.contains(uid)) {
             (None, false) if replaced => {}
-            (None, false) if planned.is_some() => status.active.get_or_insert_default().push(child::active_entry(job)),
+            (None, false) if planned.is_some() => {
+                status.active.get_or_insert_default().push(child::active_entry(job))
+            }
             (None, false) => {
-                let message = format!("Saw a job that the controller did not create or forgot: {name}");
+                let message =
+                    format!("Saw a job that the controller did not create or forgot: {name}");
                 events.push(Event::warning("UnexpectedJob", message));
             }
             (Some(success), true) => {
                 finished_uids.insert(uid);
                 let condition = if success { "Complete" } else { "Failed" };
-                status_events.push(Event::normal("SawCompletedJob", format!("Saw completed job: {name}, condition: {condition}")));
+                status_events.push(Event::normal(
+                    "SawCompletedJob",
+                    format!("Saw completed job: {name}, condition: {condition}"),
+                ));
             }
             (None, true) | (Some(_), false) => {}
         }
         if outcome == Some(true)
-            && let Some(Time(completed_at)) = job.status.as_ref().and_then(|status| status.completion_time.clone())
+            && let Some(Time(completed_at)) =
+                job.status.as_ref().and_then(|status| status.completion_time.clone())
             && status.last_successful_time.as_ref().is_none_or(|last| completed_at > last.0)
         {
             status.last_successful_time = Some(Time(completed_at));
         }
     }
-    status.active.iter_mut().for_each(|active| active.retain(|entry| !finished_uids.contains(entry.uid.as_deref().unwrap_or_default())));
+    status.active.iter_mut().for_each(|active| {
+        active.retain(|entry| !finished_uids.contains(entry.uid.as_deref().unwrap_or_default()))
+    });
 }
 
 /// Removes Jobs that no longer exist from `status.active` (7.3, step 3).
-fn remove_missing_jobs(gone: &BTreeSet<String>, status: &mut CronJobStatus, status_events: &mut Vec<Event>) {
+fn remove_missing_jobs(
+    gone: &BTreeSet<String>,
+    status: &mut CronJobStatus,
+    status_events: &mut Vec<Event>,
+) {
     let Some(active) = status.active.as_mut() else { return };
     active.retain(|entry| {
         let is_gone = gone.contains(entry.uid.as_deref().unwrap_or_default());
         if is_gone {
             let name = entry.name.as_deref().unwrap_or_default();
-            status_events.push(Event::normal("MissingJob", format!("Active job went missing: {name}")));
+            status_events
+                .push(Event::normal("MissingJob", format!("Active job went missing: {name}")));
         }
         !is_gone
     });
@@ -168,7 +218,12 @@ fn remove_missing_jobs(gone: &BTreeSet<String>, status: &mut CronJobStatus, stat
 
 /// Resolves the schedule and time zone (7.3, step 4). Returns `None` if the CronJob is suspended,
 /// being deleted or invalid. An invalid one also gets a warning Event.
-fn resolve_schedule(cron_job: &CronJob, since: Timestamp, settings: &Settings, events: &mut Vec<Event>) -> Option<RunTimes> {
+fn resolve_schedule(
+    cron_job: &CronJob,
+    since: Timestamp,
+    settings: &Settings,
+    events: &mut Vec<Event>,
+) -> Option<RunTimes> {
     let spec = &cron_job.spec;
     if cron_job.metadata.deletion_timestamp.is_some() {
         return None;
@@ -177,7 +232,10 @@ fn resolve_schedule(cron_job: &CronJob, since: Timestamp, settings: &Settings, e
         None => None,
         Some((_, Ok(zone))) => Some(zone),
         Some((name, Err(error))) => {
-            events.push(Event::warning("UnknownTimeZone", format!("invalid timeZone: {name:?}: {error}")));
+            events.push(Event::warning(
+                "UnknownTimeZone",
+                format!("invalid timeZone: {name:?}: {error}"),
+            ));
             return None;
         }
     };
@@ -185,26 +243,38 @@ fn resolve_schedule(cron_job: &CronJob, since: Timestamp, settings: &Settings, e
         return None;
     }
     if cron::mentions_zone(&spec.schedule) {
-        let message =
-            format!("CRON_TZ or TZ used in schedule {:?} is not officially supported, see {DOCUMENTATION} for more details", spec.schedule);
+        let message = format!(
+            "CRON_TZ or TZ used in schedule {:?} is not officially supported, see {DOCUMENTATION} \
+             for more details",
+            spec.schedule
+        );
         events.push(Event::warning("UnsupportedSchedule", message));
     }
     let Schedule { zone, pattern } = match cron::parse(&spec.schedule) {
         Ok(schedule) => schedule,
         Err(error) => {
-            events.push(Event::warning("UnparseableSchedule", format!("unparseable schedule: {:?} : {error}", spec.schedule)));
+            events.push(Event::warning(
+                "UnparseableSchedule",
+                format!("unparseable schedule: {:?} : {error}", spec.schedule),
+            ));
             return None;
         }
     };
     let inline_zone = zone.and_then(|name| cron::find_zone(&name).ok());
     let zone = inline_zone.or(spec_zone).unwrap_or_else(|| settings.local_zone.clone());
-    let daylight_saving = daylight_saving::policy(cron_job).map_err(|warning| events.push(warning)).unwrap_or_default();
+    let daylight_saving = daylight_saving::policy(cron_job)
+        .map_err(|warning| events.push(warning))
+        .unwrap_or_default();
     Some(RunTimes { pattern, zone, anchor: since, daylight_saving })
 }
 
 /// Runs count from the last one started (or the creation), or from a later edit of the schedule.
 fn schedule_anchor(cron_job: &CronJob, status: &CronJobStatus) -> Timestamp {
-    let last = status.last_schedule_time.as_ref().or(cron_job.metadata.creation_timestamp.as_ref()).map(|time| time.0);
+    let last = status
+        .last_schedule_time
+        .as_ref()
+        .or(cron_job.metadata.creation_timestamp.as_ref())
+        .map(|time| time.0);
     last.max(edit::changed_at(cron_job)).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
@@ -213,41 +283,58 @@ fn annotation<'a>(cron_job: &'a CronJob, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the scheduled time and Job to start, if any (7.3, steps 5 to 8).
-fn select_run(cron_job: &CronJob, status: &CronJobStatus, times: &RunTimes, now: Timestamp, plan: &mut Plan) -> Option<(Timestamp, Job)> {
+fn select_run(
+    cron_job: &CronJob,
+    status: &CronJobStatus,
+    times: &RunTimes,
+    now: Timestamp,
+    plan: &mut Plan,
+) -> Option<(Timestamp, Job)> {
     let spec = &cron_job.spec;
     // A run that a clock change omits is reported when it would have been due.
-    let next = times.next(now).map(|next| times.affected(now, next).next().map_or(next, |affected| affected.at));
+    let next = times
+        .next(now)
+        .map(|next| times.affected(now, next).next().map_or(next, |affected| affected.at));
     plan.requeue_at = next.and_then(|next| next.checked_add(SCHEDULE_SLACK).ok());
     plan.events.extend(daylight_saving::report_omitted(times, now));
-    let planned = match missed::find_due_run(times, times.anchor, spec.starting_deadline_seconds, now) {
-        Due::Nothing => return None,
-        Due::Never => {
-            // When nothing matches, upstream's search returns the same time twice, hence this
-            // message.
-            let reason = "time difference between two schedules is less than 1 second";
-            plan.events.push(Event::warning("InvalidSchedule", format!("invalid schedule: {} : {reason}", spec.schedule)));
-            return None;
-        }
-        Due::TooLate { planned } => {
-            let time = planned.strftime("%a, %d %b %Y %H:%M:%S +0000");
-            plan.events.push(Event::warning("MissSchedule", format!("Missed scheduled time to start a job: {time}")));
-            return None;
-        }
-        Due::Run { planned, missed } => {
-            if missed > MISSED_RUNS_WARNING_THRESHOLD {
-                let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-                plan.events.push(Event::warning("TooManyMissedTimes", message));
+    let planned =
+        match missed::find_due_run(times, times.anchor, spec.starting_deadline_seconds, now) {
+            Due::Nothing => return None,
+            Due::Never => {
+                // When nothing matches, upstream's search returns the same time twice, hence this
+                // message.
+                let reason = "time difference between two schedules is less than 1 second";
+                plan.events.push(Event::warning(
+                    "InvalidSchedule",
+                    format!("invalid schedule: {} : {reason}", spec.schedule),
+                ));
+                return None;
             }
-            planned
-        }
-    };
+            Due::TooLate { planned } => {
+                let time = planned.strftime("%a, %d %b %Y %H:%M:%S +0000");
+                plan.events.push(Event::warning(
+                    "MissSchedule",
+                    format!("Missed scheduled time to start a job: {time}"),
+                ));
+                return None;
+            }
+            Due::Run { planned, missed } => {
+                if missed > MISSED_RUNS_WARNING_THRESHOLD {
+                    let message = "too many missed start times. Set or decrease \
+                     .spec.startingDeadlineSeconds or check clock skew";
+                    plan.events.push(Event::warning("TooManyMissedTimes", message));
+                }
+                planned
+            }
+        };
     let name = child::name(cron_job, times, planned);
     let active = || status.active.iter().flatten();
     if active().any(|entry| entry.name.as_deref() == Some(&name)) {
         return None;
     }
     if spec.concurrency_policy.as_deref() == Some("Forbid") && active().next().is_some() {
-        let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
+        let message =
+            "Not starting job because prior execution is running and concurrency policy is Forbid";
         plan.events.push(Event::normal("JobAlreadyActive", message));
         return None;
     }

@@ -3,10 +3,11 @@
 //! Stages are applied in order. The applier stops at the first failure, except in
 //! [`Stage::DeleteHistory`], and the next reconciliation resumes from there.
 
-use super::daylight_saving::{ADJUSTED, REPEATED, SKIPPED};
-use crate::ownership::ObjectRef;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJobStatus, Job};
+
+use super::daylight_saving::{ADJUSTED, REPEATED, SKIPPED};
+use crate::ownership::ObjectRef;
 
 /// The actions computed by one reconciliation.
 #[derive(Debug, Clone, Default, PartialEq)]

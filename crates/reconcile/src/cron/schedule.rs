@@ -48,7 +48,9 @@ impl RunTimes {
     /// [`SEARCH_YEARS`].
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match self.pattern {
-            Pattern::Fields(fields) if self.daylight_saving == DaylightSaving::OnceADay => self.next_once_a_day(&fields, after),
+            Pattern::Fields(fields) if self.daylight_saving == DaylightSaving::OnceADay => {
+                self.next_once_a_day(&fields, after)
+            }
             Pattern::Fields(fields) => next(&fields, &self.zone, after),
             Pattern::Every(seconds) => self.interval_boundary(seconds, after, 1),
         }
@@ -58,18 +60,31 @@ impl RunTimes {
     pub fn latest(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         match self.pattern {
             Pattern::Fields(_) => latest(self, after, until),
-            Pattern::Every(seconds) => self.interval_boundary(seconds, until, 0).filter(|planned| *planned > after && *planned > self.anchor),
+            Pattern::Every(seconds) => self
+                .interval_boundary(seconds, until, 0)
+                .filter(|planned| *planned > after && *planned > self.anchor),
         }
     }
 
     /// Yields, for each clock change, the first affected time after `after` and not after `until`.
     ///
     /// Intervals and schedules that match every hour keep their rhythm, so they have none.
-    pub fn affected(&self, after: Timestamp, until: Timestamp) -> impl Iterator<Item = AffectedTime> {
+    pub fn affected(
+        &self,
+        after: Timestamp,
+        until: Timestamp,
+    ) -> impl Iterator<Item = AffectedTime> {
         // `after` may lie within a repeated period, which lasts a day at most.
-        let from = Timestamp::from_second(after.as_second() - DAY_MINUTES * MINUTE).unwrap_or(after);
-        let changes = self.zone.following(from).map(|transition| transition.timestamp()).take_while(move |change| *change <= until);
-        changes.filter_map(move |change| self.first_affected(change, after)).filter(move |time| after < time.at && time.at <= until)
+        let from =
+            Timestamp::from_second(after.as_second() - DAY_MINUTES * MINUTE).unwrap_or(after);
+        let changes = self
+            .zone
+            .following(from)
+            .map(|transition| transition.timestamp())
+            .take_while(move |change| *change <= until);
+        changes
+            .filter_map(move |change| self.first_affected(change, after))
+            .filter(move |time| after < time.at && time.at <= until)
     }
 
     /// Returns the affected time that falls exactly on `at`, a whole second.
@@ -91,21 +106,38 @@ impl RunTimes {
         };
         let second = change.as_second();
         if new > old {
-            let local = TimeZone::UTC.to_datetime(Timestamp::from_second(first_match(second + old, second + new)?).ok()?);
+            let local = TimeZone::UTC.to_datetime(
+                Timestamp::from_second(first_match(second + old, second + new)?).ok()?,
+            );
             return Some(AffectedTime { change: ClockChange::Forward, local, at: change });
         }
-        let at = Timestamp::from_second(first_match(second.max(after.as_second() + 1) + new, second + old)? - new).ok()?;
+        let at = Timestamp::from_second(
+            first_match(second.max(after.as_second() + 1) + new, second + old)? - new,
+        )
+        .ok()?;
         Some(AffectedTime { change: ClockChange::Back, local: self.zone.to_datetime(at), at })
     }
 
     fn next_once_a_day(&self, fields: &Fields, after: Timestamp) -> Option<Timestamp> {
-        let mut matches = std::iter::successors(next(fields, &self.zone, after), |last| next(fields, &self.zone, *last));
-        let regular = matches.find(|at| self.affected_at(*at).is_none_or(|time| time.change != ClockChange::Back))?;
-        Some(self.affected(after, regular).find(|time| time.change == ClockChange::Forward).map_or(regular, |skipped| skipped.at))
+        let mut matches = std::iter::successors(next(fields, &self.zone, after), |last| {
+            next(fields, &self.zone, *last)
+        });
+        let regular = matches
+            .find(|at| self.affected_at(*at).is_none_or(|time| time.change != ClockChange::Back))?;
+        Some(
+            self.affected(after, regular)
+                .find(|time| time.change == ClockChange::Forward)
+                .map_or(regular, |skipped| skipped.at),
+        )
     }
 
     /// Returns the last interval boundary at or before `at`, advanced by `extra_intervals`.
-    fn interval_boundary(&self, seconds: i64, at: Timestamp, extra_intervals: i64) -> Option<Timestamp> {
+    fn interval_boundary(
+        &self,
+        seconds: i64,
+        at: Timestamp,
+        extra_intervals: i64,
+    ) -> Option<Timestamp> {
         let anchor = self.anchor.as_second();
         let elapsed = at.as_second().max(anchor) - anchor;
         let intervals = (elapsed / seconds).checked_add(extra_intervals)?;
@@ -126,7 +158,11 @@ fn next(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp>
         let local_minute = (start + offset + MINUTE - 1).div_euclid(MINUTE);
         let before = end.map(|end| (end + offset + MINUTE - 1).div_euclid(MINUTE));
         let last_minute = (last_day + 1) * DAY_MINUTES;
-        match next_local(fields, local_minute, before.map_or(last_minute, |before| before.min(last_minute))) {
+        match next_local(
+            fields,
+            local_minute,
+            before.map_or(last_minute, |before| before.min(last_minute)),
+        ) {
             Some(minute) => return Timestamp::from_second(minute * MINUTE - offset).ok(),
             None if before.is_none_or(|before| before >= last_minute) => return None,
             None => start = end?,
@@ -134,7 +170,8 @@ fn next(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp>
     }
 }
 
-/// The first matching minute of local time, counted from 1970, at or after `from` and before `before`.
+/// The first matching minute of local time, counted from 1970, at or after `from` and before
+/// `before`.
 fn next_local(fields: &Fields, from: i64, before: i64) -> Option<i64> {
     let epoch = date(1970, 1, 1);
     let (mut number, mut minute) = (from.div_euclid(DAY_MINUTES), from.rem_euclid(DAY_MINUTES));
@@ -186,7 +223,9 @@ fn latest(times: &RunTimes, after: Timestamp, until: Timestamp) -> Option<Timest
     let mut found = within(after, until)?;
     let mut end = until;
     while found < end {
-        let middle = Timestamp::from_second(found.as_second() + (end.as_second() - found.as_second()) / 2).ok()?;
+        let middle =
+            Timestamp::from_second(found.as_second() + (end.as_second() - found.as_second()) / 2)
+                .ok()?;
         match within(middle, end) {
             Some(later) => found = later,
             None if middle == found => return Some(found),

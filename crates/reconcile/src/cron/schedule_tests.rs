@@ -1,13 +1,14 @@
 //! Tests run time computation with tables, daylight saving cases and a brute-force reference.
 #![allow(clippy::unwrap_used)]
 
+use jiff::{SignedDuration, Timestamp, ToSpan, tz::TimeZone};
+use piecework_api::cron::{find_zone, parse};
+use proptest::prelude::*;
+
 use super::{
     missed::{Due, find_due_run},
     schedule::RunTimes,
 };
-use jiff::{SignedDuration, Timestamp, ToSpan, tz::TimeZone};
-use piecework_api::cron::{find_zone, parse};
-use proptest::prelude::*;
 
 fn times(schedule: &str, zone: &str, anchor: &str) -> RunTimes {
     RunTimes {
@@ -41,7 +42,11 @@ fn next_times() {
         ("* * * * *", "2026-01-01T00:00:59.999Z", ["2026-01-01T00:01:00Z", "2026-01-01T00:02:00Z"]),
         ("* * * * *", "2025-12-31T23:59:30.5Z", ["2026-01-01T00:00:00Z", "2026-01-01T00:01:00Z"]),
         ("*/15 * * * *", "2026-07-09T14:45:00Z", ["2026-07-09T15:00:00Z", "2026-07-09T15:15:00Z"]),
-        ("20-35/15 * * * *", "2026-07-09T14:35:00Z", ["2026-07-09T15:20:00Z", "2026-07-09T15:35:00Z"]),
+        (
+            "20-35/15 * * * *",
+            "2026-07-09T14:35:00Z",
+            ["2026-07-09T15:20:00Z", "2026-07-09T15:35:00Z"],
+        ),
         ("0 0 * * *", "2026-07-09T00:00:00Z", ["2026-07-10T00:00:00Z", "2026-07-11T00:00:00Z"]),
         ("30 4 1,15 * *", "2026-02-20T00:00:00Z", ["2026-03-01T04:30:00Z", "2026-03-15T04:30:00Z"]),
         ("0 0 31 * *", "2026-01-31T00:00:00Z", ["2026-03-31T00:00:00Z", "2026-05-31T00:00:00Z"]),
@@ -64,12 +69,25 @@ fn next_times() {
 #[test]
 fn some_schedules_never_fire() {
     for schedule in ["0 0 31 2 *", "0 0 30 2 ?", "0 0 31 4,6,9,11 *"] {
-        assert_eq!(following(&times(schedule, "Europe/Paris", "2026-01-01T00:00:00Z"), "2026-01-01T00:00:00Z", 1), Vec::<String>::new());
+        assert_eq!(
+            following(
+                &times(schedule, "Europe/Paris", "2026-01-01T00:00:00Z"),
+                "2026-01-01T00:00:00Z",
+                1
+            ),
+            Vec::<String>::new()
+        );
     }
     // 2100 has no leap day, and eight years exceeds the search horizon.
-    assert_eq!(following(&times("0 0 29 2 *", "UTC", "2096-03-01T00:00:00Z"), "2096-03-01T00:00:00Z", 1), Vec::<String>::new());
+    assert_eq!(
+        following(&times("0 0 29 2 *", "UTC", "2096-03-01T00:00:00Z"), "2096-03-01T00:00:00Z", 1),
+        Vec::<String>::new()
+    );
     // Reaching the maximum timestamp is not an error.
-    assert_eq!(following(&times("0 0 * * *", "UTC", "9999-12-30T00:00:00Z"), "9999-12-30T00:00:00Z", 1), Vec::<String>::new());
+    assert_eq!(
+        following(&times("0 0 * * *", "UTC", "9999-12-30T00:00:00Z"), "9999-12-30T00:00:00Z", 1),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
@@ -99,16 +117,36 @@ fn uses_wall_clock_time_of_zone() {
 fn daylight_saving() {
     for (schedule, zone, after, expected) in [
         // Gaps of an hour: New York 2026-03-08 02:00, Paris 2026-03-29 02:00.
-        ("30 2 * * *", "America/New_York", "2026-03-07T00:00:00Z", &["2026-03-07T07:30:00Z", "2026-03-09T06:30:00Z"][..]),
-        ("0 3 * * *", "America/New_York", "2026-03-07T10:00:00Z", &["2026-03-08T07:00:00Z", "2026-03-09T07:00:00Z"]),
+        (
+            "30 2 * * *",
+            "America/New_York",
+            "2026-03-07T00:00:00Z",
+            &["2026-03-07T07:30:00Z", "2026-03-09T06:30:00Z"][..],
+        ),
+        (
+            "0 3 * * *",
+            "America/New_York",
+            "2026-03-07T10:00:00Z",
+            &["2026-03-08T07:00:00Z", "2026-03-09T07:00:00Z"],
+        ),
         (
             "0 * * * *",
             "America/New_York",
             "2026-03-08T05:30:00Z",
             &["2026-03-08T06:00:00Z", "2026-03-08T07:00:00Z", "2026-03-08T08:00:00Z"],
         ),
-        ("*/30 2 * * *", "Europe/Paris", "2026-03-28T00:00:00Z", &["2026-03-28T01:00:00Z", "2026-03-28T01:30:00Z", "2026-03-30T00:00:00Z"]),
-        ("59 1 * * *", "Europe/Paris", "2026-03-28T12:00:00Z", &["2026-03-29T00:59:00Z", "2026-03-29T23:59:00Z"]),
+        (
+            "*/30 2 * * *",
+            "Europe/Paris",
+            "2026-03-28T00:00:00Z",
+            &["2026-03-28T01:00:00Z", "2026-03-28T01:30:00Z", "2026-03-30T00:00:00Z"],
+        ),
+        (
+            "59 1 * * *",
+            "Europe/Paris",
+            "2026-03-28T12:00:00Z",
+            &["2026-03-29T00:59:00Z", "2026-03-29T23:59:00Z"],
+        ),
         // Overlaps of an hour: New York 2026-11-01 02:00, Paris 2026-10-25 03:00.
         (
             "30 1 * * *",
@@ -122,27 +160,78 @@ fn daylight_saving() {
             "2026-11-01T00:00:00Z",
             &["2026-11-01T05:00:00Z", "2026-11-01T06:00:00Z", "2026-11-02T06:00:00Z"],
         ),
-        ("0 2 * * *", "America/New_York", "2026-11-01T00:00:00Z", &["2026-11-01T07:00:00Z", "2026-11-02T07:00:00Z"]),
-        ("0 * * * *", "Europe/Paris", "2026-10-24T23:30:00Z", &["2026-10-25T00:00:00Z", "2026-10-25T01:00:00Z", "2026-10-25T02:00:00Z"]),
-        ("30 2 * * SUN", "Europe/Paris", "2026-10-24T00:00:00Z", &["2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z", "2026-11-01T01:30:00Z"]),
+        (
+            "0 2 * * *",
+            "America/New_York",
+            "2026-11-01T00:00:00Z",
+            &["2026-11-01T07:00:00Z", "2026-11-02T07:00:00Z"],
+        ),
+        (
+            "0 * * * *",
+            "Europe/Paris",
+            "2026-10-24T23:30:00Z",
+            &["2026-10-25T00:00:00Z", "2026-10-25T01:00:00Z", "2026-10-25T02:00:00Z"],
+        ),
+        (
+            "30 2 * * SUN",
+            "Europe/Paris",
+            "2026-10-24T00:00:00Z",
+            &["2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z", "2026-11-01T01:30:00Z"],
+        ),
         // Half an hour: Lord Howe 2026-10-04 02:00 to 02:30, 2026-04-05 02:00 to 01:30.
-        ("15 2 * * *", "Australia/Lord_Howe", "2026-10-02T20:00:00Z", &["2026-10-04T15:15:00Z", "2026-10-05T15:15:00Z"]),
+        (
+            "15 2 * * *",
+            "Australia/Lord_Howe",
+            "2026-10-02T20:00:00Z",
+            &["2026-10-04T15:15:00Z", "2026-10-05T15:15:00Z"],
+        ),
         (
             "45 1 * * *",
             "Australia/Lord_Howe",
             "2026-04-04T00:00:00Z",
             &["2026-04-04T14:45:00Z", "2026-04-04T15:15:00Z", "2026-04-05T15:15:00Z"],
         ),
-        ("15 1 * * *", "Australia/Lord_Howe", "2026-04-04T00:00:00Z", &["2026-04-04T14:15:00Z", "2026-04-05T14:45:00Z"]),
-        // Midnight itself: Sao Paulo 2018-11-04, Cairo 2026-04-24; it is repeated in Havana, 2024-11-03 01:00.
-        ("0 0 * * *", "America/Sao_Paulo", "2018-11-03T00:00:00Z", &["2018-11-03T03:00:00Z", "2018-11-05T02:00:00Z"]),
-        ("30 0 * * *", "Africa/Cairo", "2026-04-22T23:00:00Z", &["2026-04-24T21:30:00Z", "2026-04-25T21:30:00Z"]),
-        ("0 0 * * *", "America/Havana", "2024-11-03T00:00:00Z", &["2024-11-03T04:00:00Z", "2024-11-03T05:00:00Z", "2024-11-04T05:00:00Z"]),
+        (
+            "15 1 * * *",
+            "Australia/Lord_Howe",
+            "2026-04-04T00:00:00Z",
+            &["2026-04-04T14:15:00Z", "2026-04-05T14:45:00Z"],
+        ),
+        // Midnight itself: Sao Paulo 2018-11-04, Cairo 2026-04-24; it is repeated in Havana,
+        // 2024-11-03 01:00.
+        (
+            "0 0 * * *",
+            "America/Sao_Paulo",
+            "2018-11-03T00:00:00Z",
+            &["2018-11-03T03:00:00Z", "2018-11-05T02:00:00Z"],
+        ),
+        (
+            "30 0 * * *",
+            "Africa/Cairo",
+            "2026-04-22T23:00:00Z",
+            &["2026-04-24T21:30:00Z", "2026-04-25T21:30:00Z"],
+        ),
+        (
+            "0 0 * * *",
+            "America/Havana",
+            "2024-11-03T00:00:00Z",
+            &["2024-11-03T04:00:00Z", "2024-11-03T05:00:00Z", "2024-11-04T05:00:00Z"],
+        ),
         // Southern hemisphere: Sydney 2026-10-04 02:00, 2026-04-05 03:00.
         ("30 2 * * *", "Australia/Sydney", "2026-10-02T20:00:00Z", &["2026-10-04T15:30:00Z"]),
-        ("30 2 * * *", "Australia/Sydney", "2026-04-04T00:00:00Z", &["2026-04-04T15:30:00Z", "2026-04-04T16:30:00Z"]),
+        (
+            "30 2 * * *",
+            "Australia/Sydney",
+            "2026-04-04T00:00:00Z",
+            &["2026-04-04T15:30:00Z", "2026-04-04T16:30:00Z"],
+        ),
         // Intervals ignore clock changes.
-        ("@every 1h", "Europe/Paris", "2026-03-29T00:30:00Z", &["2026-03-29T01:30:00Z", "2026-03-29T02:30:00Z"]),
+        (
+            "@every 1h",
+            "Europe/Paris",
+            "2026-03-29T00:30:00Z",
+            &["2026-03-29T01:30:00Z", "2026-03-29T02:30:00Z"],
+        ),
     ] {
         assert_following(schedule, zone, after, expected);
     }
@@ -160,15 +249,26 @@ fn intervals_are_counted_from_the_anchor() {
     ] {
         let at: Timestamp = after.parse().unwrap();
         assert_eq!(every.next(at).unwrap().to_string(), next, "{after}");
-        assert_eq!(every.latest(Timestamp::MIN, at).map(|time| time.to_string()).as_deref(), latest, "{after}");
+        assert_eq!(
+            every.latest(Timestamp::MIN, at).map(|time| time.to_string()).as_deref(),
+            latest,
+            "{after}"
+        );
     }
-    assert_eq!(times("@every 2562047h", "UTC", "9900-01-01T00:00:00Z").next("9901-01-01T00:00:00Z".parse().unwrap()), None);
+    assert_eq!(
+        times("@every 2562047h", "UTC", "9900-01-01T00:00:00Z")
+            .next("9901-01-01T00:00:00Z".parse().unwrap()),
+        None
+    );
 }
 
 /// Times are minutes after 2026-01-01T00:00Z. Deadlines are in seconds.
 #[test]
 fn missed_runs() {
-    let at = |minutes: f64| "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap() + SignedDuration::from_secs((minutes * 60.0) as i64);
+    let at = |minutes: f64| {
+        "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap()
+            + SignedDuration::from_secs((minutes * 60.0) as i64)
+    };
     let run = |planned: f64, missed: i64| Due::Run { planned: at(planned), missed };
     for (schedule, since, deadline, now, expected) in [
         ("*/5 * * * *", 0.0, None, 4.9, Due::Nothing),
@@ -208,7 +308,11 @@ fn missed_runs() {
             zone: TimeZone::UTC,
             anchor: at(since),
         };
-        assert_eq!(find_due_run(&times, at(since), deadline, at(now)), expected, "{schedule} since {since}, deadline {deadline:?}, now {now}");
+        assert_eq!(
+            find_due_run(&times, at(since), deadline, at(now)),
+            expected,
+            "{schedule} since {since}, deadline {deadline:?}, now {now}"
+        );
     }
 }
 
@@ -245,7 +349,11 @@ fn item(low: u32, high: u32) -> impl Strategy<Value = Item> {
         };
         let every = step.unwrap_or(1);
         let values = (first..=last).filter(|value| (value - first) % every == 0).collect();
-        Item { text: step.map_or(text.clone(), |step| format!("{text}/{step}")), values, star: form < 2 && every == 1 }
+        Item {
+            text: step.map_or(text.clone(), |step| format!("{text}/{step}")),
+            values,
+            star: form < 2 && every == 1,
+        }
     })
 }
 
@@ -258,38 +366,60 @@ struct ReferenceSchedule {
 impl ReferenceSchedule {
     fn matches(&self, at: Timestamp, zone: &TimeZone) -> bool {
         let local = zone.to_datetime(at);
-        let has = |field: usize, value: i8| self.fields[field].0.contains(&u32::try_from(value).unwrap());
+        let has =
+            |field: usize, value: i8| self.fields[field].0.contains(&u32::try_from(value).unwrap());
         let (day, weekday) = (has(2, local.day()), has(4, local.weekday().to_sunday_zero_offset()));
-        let days = if self.fields[2].1 || self.fields[4].1 { day && weekday } else { day || weekday };
-        local.second() == 0 && has(0, local.minute()) && has(1, local.hour()) && has(3, local.month()) && days
+        let days =
+            if self.fields[2].1 || self.fields[4].1 { day && weekday } else { day || weekday };
+        local.second() == 0
+            && has(0, local.minute())
+            && has(1, local.hour())
+            && has(3, local.month())
+            && days
     }
 }
 
 fn schedule() -> impl Strategy<Value = ReferenceSchedule> {
-    let field = |low, high| prop_oneof![2 => prop::collection::vec(item(low, high), 1), 1 => prop::collection::vec(item(low, high), 1..4)];
-    (field(0, 59), field(0, 23), field(1, 31), field(1, 12), field(0, 6)).prop_map(|(a, b, c, d, e)| {
-        let fields = [a, b, c, d, e];
-        let joined = |items: &Vec<Item>| items.iter().map(|item| item.text.clone()).collect::<Vec<_>>().join(",");
-        ReferenceSchedule {
-            text: fields.iter().map(joined).collect::<Vec<_>>().join(" "),
-            fields: fields
-                .iter()
-                .map(|items| (items.iter().flat_map(|item| item.values.clone()).collect(), items.iter().any(|item| item.star)))
-                .collect(),
-        }
-    })
+    let field = |low, high| {
+        prop_oneof![
+            2 => prop::collection::vec(item(low, high), 1),
+            1 => prop::collection::vec(item(low, high), 1..4)
+        ]
+    };
+    (field(0, 59), field(0, 23), field(1, 31), field(1, 12), field(0, 6)).prop_map(
+        |(a, b, c, d, e)| {
+            let fields = [a, b, c, d, e];
+            let joined = |items: &Vec<Item>| {
+                items.iter().map(|item| item.text.clone()).collect::<Vec<_>>().join(",")
+            };
+            ReferenceSchedule {
+                text: fields.iter().map(joined).collect::<Vec<_>>().join(" "),
+                fields: fields
+                    .iter()
+                    .map(|items| {
+                        (
+                            items.iter().flat_map(|item| item.values.clone()).collect(),
+                            items.iter().any(|item| item.star),
+                        )
+                    })
+                    .collect(),
+            }
+        },
+    )
 }
 
 /// Any second of 2025 to 2027, often just before a transition.
 fn timestamp(zone: TimeZone) -> impl Strategy<Value = Timestamp> {
     let start: Timestamp = "2025-01-01T00:00:00Z".parse().unwrap();
-    (0..3 * 365 * 86_400_i64, any::<bool>(), 0..10 * 3600_i64).prop_map(move |(seconds, near, before)| {
-        let at = start + seconds.seconds();
-        match zone.following(at).next().filter(|_| near) {
-            Some(transition) => transition.timestamp() - before.seconds(),
-            None => at,
-        }
-    })
+    (0..3 * 365 * 86_400_i64, any::<bool>(), 0..10 * 3600_i64).prop_map(
+        move |(seconds, near, before)| {
+            let at = start + seconds.seconds();
+            match zone.following(at).next().filter(|_| near) {
+                Some(transition) => transition.timestamp() - before.seconds(),
+                None => at,
+            }
+        },
+    )
 }
 
 /// The search horizon of the reference implementation, in minutes.
@@ -306,9 +436,16 @@ proptest! {
             (Just(zone.clone()), timestamp(zone))
         }),
     ) {
-        let times = RunTimes { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: zone.clone(), anchor: after };
+        let times = RunTimes {
+            daylight_saving: Default::default(),
+            pattern: parse(&naive.text).unwrap().pattern,
+            zone: zone.clone(),
+            anchor: after
+        };
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();
-        let expected: Vec<Timestamp> = (0..HORIZON).map(|minute| first + minute.minutes()).filter(|at| naive.matches(*at, &zone)).collect();
+        let expected: Vec<Timestamp> = (0..HORIZON).map(
+            |minute| first + minute.minutes()
+        ).filter(|at| naive.matches(*at, &zone)).collect();
         let horizon = first + HORIZON.minutes();
         let mut at = after;
         for expected in expected.iter().take(50) {
@@ -316,19 +453,44 @@ proptest! {
             prop_assert_eq!(at, *expected, "{} in {:?}", naive.text, zone.iana_name());
         }
         if expected.len() <= 50 {
-            prop_assert!(times.next(at).is_none_or(|next| next >= horizon), "{} in {:?}", naive.text, zone.iana_name());
+            prop_assert!(
+                times.next(at).is_none_or(|next| next >= horizon),
+                "{} in {:?}",
+                naive.text,
+                zone.iana_name()
+            );
         }
         let until = horizon - 1.second();
-        prop_assert_eq!(times.latest(after, until), expected.last().copied(), "{} in {:?}", naive.text, zone.iana_name());
+        prop_assert_eq!(
+            times.latest(after, until),
+            expected.last().copied(),
+            "{} in {:?}",
+            naive.text,
+            zone.iana_name()
+        );
     }
 
     #[test]
-    fn only_the_latest_missed_run_is_due(naive in schedule(), after in timestamp(TimeZone::UTC), minutes in 0..HORIZON, deadline in prop::option::of(0..20_000_i64)) {
-        let times = RunTimes { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: TimeZone::UTC, anchor: after };
+    fn only_the_latest_missed_run_is_due(
+        naive in schedule(),
+        after in timestamp(TimeZone::UTC),
+        minutes in 0..HORIZON,
+        deadline in prop::option::of(0..20_000_i64)
+    ) {
+        let times = RunTimes {
+            daylight_saving: Default::default(),
+            pattern: parse(&naive.text).unwrap().pattern,
+            zone: TimeZone::UTC,
+            anchor: after
+        };
         let now = after + minutes.minutes() + 1.second();
         let found = find_due_run(&times, after, deadline, now);
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();
-        let latest = (0..HORIZON).map(|minute| first + minute.minutes()).take_while(|at| *at <= now).filter(|at| naive.matches(*at, &TimeZone::UTC)).last();
+        let latest = (0..HORIZON).map(
+            |minute| first + minute.minutes()
+        ).take_while(|at| *at <= now).filter(
+            |at| naive.matches(*at, &TimeZone::UTC)
+        ).last();
         match (found, latest) {
             (Due::Run { planned, .. }, Some(latest)) => {
                 prop_assert_eq!(planned, latest);

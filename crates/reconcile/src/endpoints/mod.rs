@@ -4,19 +4,25 @@
 
 mod mirror;
 
-pub use mirror::mirror;
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
-use crate::ownership;
 use k8s_openapi::{
     api::{
-        core::v1::{EndpointAddress, EndpointPort as SubsetPort, EndpointSubset, Endpoints, ObjectReference, Pod, Service, ServicePort},
+        core::v1::{
+            EndpointAddress, EndpointPort as SubsetPort, EndpointSubset, Endpoints,
+            ObjectReference, Pod, Service, ServicePort,
+        },
         discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
     },
     apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
-use piecework_api::names::SUFFIX_ALPHABET;
-use piecework_api::pod::{has_terminated, is_ready};
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+pub use mirror::mirror;
+use piecework_api::{
+    names::SUFFIX_ALPHABET,
+    pod::{has_terminated, is_ready},
+};
+
+use crate::ownership;
 
 /// The label that names a slice's Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -56,16 +62,26 @@ pub struct Plan {
 type Ports = Vec<(String, String, Option<i32>, Option<String>)>;
 
 /// Plans the slices and Endpoints of a Service. `pods` are those that match its selector.
-pub fn reconcile(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>], endpoints: Option<&Endpoints>) -> Plan {
+pub fn reconcile(
+    service: &Service,
+    pods: &[Arc<Pod>],
+    slices: &[Arc<EndpointSlice>],
+    endpoints: Option<&Endpoints>,
+) -> Plan {
     let backends = collect_backends(service, pods);
-    Plan { endpoints: next_endpoints(service, &backends, endpoints), ..diff_slices(desired_slices(service, &backends, slices), slices) }
+    Plan {
+        endpoints: next_endpoints(service, &backends, endpoints),
+        ..diff_slices(desired_slices(service, &backends, slices), slices)
+    }
 }
 
 /// Diffs the managed slices, including mirrored ones, against `desired`.
 fn diff_slices(desired: Vec<EndpointSlice>, slices: &[Arc<EndpointSlice>]) -> Plan {
     let mut plan = Plan::default();
-    let mut desired_by_name: BTreeMap<String, EndpointSlice> =
-        desired.into_iter().map(|slice| (slice.metadata.name.clone().unwrap_or_default(), slice)).collect();
+    let mut desired_by_name: BTreeMap<String, EndpointSlice> = desired
+        .into_iter()
+        .map(|slice| (slice.metadata.name.clone().unwrap_or_default(), slice))
+        .collect();
     for slice in slices.iter().filter(|slice| is_managed(&slice.metadata)) {
         let name = slice.metadata.name.clone().unwrap_or_default();
         match desired_by_name.remove(&name) {
@@ -86,16 +102,18 @@ fn diff_slices(desired: Vec<EndpointSlice>, slices: &[Arc<EndpointSlice>]) -> Pl
 }
 
 fn is_managed(metadata: &ObjectMeta) -> bool {
-    metadata
-        .labels
-        .iter()
-        .flatten()
-        .any(|(key, value)| key == SLICE_MANAGED_BY && (value == SLICE_MANAGER || value == mirror::MIRROR_MANAGER))
+    metadata.labels.iter().flatten().any(|(key, value)| {
+        key == SLICE_MANAGED_BY && (value == SLICE_MANAGER || value == mirror::MIRROR_MANAGER)
+    })
 }
 
 fn has_same_content(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
     let content = |slice: &EndpointSlice| {
-        (slice.endpoints.clone().unwrap_or_default(), slice.ports.clone().unwrap_or_default(), slice.metadata.labels.clone())
+        (
+            slice.endpoints.clone().unwrap_or_default(),
+            slice.ports.clone().unwrap_or_default(),
+            slice.metadata.labels.clone(),
+        )
     };
     content(slice) == content(desired)
 }
@@ -105,8 +123,14 @@ fn has_same_content(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
 /// Returns `None` for a terminated Pod or an address that is invalid in an EndpointSlice, such as a
 /// host-network Pod's loopback address. One invalid address would get the whole slice rejected.
 pub fn address(pod: &Pod) -> Option<&str> {
-    let is_usable = |address: Ipv4Addr| !(address.is_loopback() || address.is_link_local() || address.is_unspecified());
-    pod.status.as_ref()?.pod_ip.as_deref().filter(|address| address.parse().is_ok_and(is_usable) && !has_terminated(pod))
+    let is_usable = |address: Ipv4Addr| {
+        !(address.is_loopback() || address.is_link_local() || address.is_unspecified())
+    };
+    pod.status
+        .as_ref()?
+        .pod_ip
+        .as_deref()
+        .filter(|address| address.parse().is_ok_and(is_usable) && !has_terminated(pod))
 }
 
 /// A Pod with an address.
@@ -124,10 +148,18 @@ fn collect_backends<'a>(service: &Service, pods: &'a [Arc<Pod>]) -> Vec<Backend<
         .filter_map(|pod| {
             let address = address(pod)?;
             let terminating = pod.metadata.deletion_timestamp.is_some();
-            Some(Backend { pod, address, ready: is_ready(pod), terminating, ports: ports(service, pod) })
+            Some(Backend {
+                pod,
+                address,
+                ready: is_ready(pod),
+                terminating,
+                ports: ports(service, pod),
+            })
         })
         .collect();
-    backends.sort_by_key(|backend| (backend.pod.metadata.name.clone(), backend.pod.metadata.uid.clone()));
+    backends.sort_by_key(|backend| {
+        (backend.pod.metadata.name.clone(), backend.pod.metadata.uid.clone())
+    });
     backends
 }
 
@@ -155,7 +187,12 @@ fn ports(service: &Service, pod: &Pod) -> Ports {
                 Some(IntOrString::Int(number)) => *number,
                 Some(IntOrString::String(name)) => container_port(pod, name, &protocol)?,
             };
-            Some((port.name.clone().unwrap_or_default(), protocol, Some(number), port.app_protocol.clone()))
+            Some((
+                port.name.clone().unwrap_or_default(),
+                protocol,
+                Some(number),
+                port.app_protocol.clone(),
+            ))
         })
         .collect();
     result.sort();
@@ -164,14 +201,19 @@ fn ports(service: &Service, pod: &Pod) -> Ports {
 
 fn container_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     let mut ports = piecework_api::pod::ports(pod.spec.as_ref()?);
-    let port = ports.find(|port| port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol)?;
+    let port = ports.find(|port| {
+        port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol
+    })?;
     Some(port.container_port)
 }
 
 /// Returns the Pod's hostname if its subdomain is this Service.
 fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    let in_subdomain = spec.subdomain.as_deref().is_some_and(|subdomain| Some(subdomain) == service.metadata.name.as_deref());
+    let in_subdomain = spec
+        .subdomain
+        .as_deref()
+        .is_some_and(|subdomain| Some(subdomain) == service.metadata.name.as_deref());
     spec.hostname.clone().filter(|hostname| in_subdomain && !hostname.is_empty())
 }
 
@@ -186,7 +228,11 @@ fn target(pod: &Pod) -> ObjectReference {
 }
 
 /// Always returns at least one slice. An empty placeholder shows that the Service was reconciled.
-fn desired_slices(service: &Service, backends: &[Backend<'_>], existing: &[Arc<EndpointSlice>]) -> Vec<EndpointSlice> {
+fn desired_slices(
+    service: &Service,
+    backends: &[Backend<'_>],
+    existing: &[Arc<EndpointSlice>],
+) -> Vec<EndpointSlice> {
     let mut groups: BTreeMap<Ports, Vec<Endpoint>> = BTreeMap::new();
     let publish = publishes_not_ready(service);
     for backend in backends {
@@ -211,10 +257,17 @@ fn desired_slices(service: &Service, backends: &[Backend<'_>], existing: &[Arc<E
     let mut slices = Vec::new();
     for (ports, endpoints) in groups {
         // Existing slices may have higher numbers from when the Service had more endpoints.
-        let numbers = 0..endpoints.len().div_ceil(MAX_ENDPOINTS_PER_SLICE).max(MAX_SLICE_NUMBERS_SEARCHED);
-        let numbers: BTreeMap<String, usize> = numbers.map(|number| (slice_name(service, &ports, number), number)).collect();
-        let number_of = |endpoint: &Endpoint| numbers.get(*slice_by_pod.get(target_uid(endpoint)?)?).copied();
-        slices.extend(assign_to_slices(endpoints, number_of).into_iter().map(|(number, endpoints)| slice(service, &ports, number, endpoints)));
+        let numbers =
+            0..endpoints.len().div_ceil(MAX_ENDPOINTS_PER_SLICE).max(MAX_SLICE_NUMBERS_SEARCHED);
+        let numbers: BTreeMap<String, usize> =
+            numbers.map(|number| (slice_name(service, &ports, number), number)).collect();
+        let number_of =
+            |endpoint: &Endpoint| numbers.get(*slice_by_pod.get(target_uid(endpoint)?)?).copied();
+        slices.extend(
+            assign_to_slices(endpoints, number_of)
+                .into_iter()
+                .map(|(number, endpoints)| slice(service, &ports, number, endpoints)),
+        );
     }
     slices
 }
@@ -228,7 +281,8 @@ fn slice_by_pod(existing: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
     let mut slice_by_pod = BTreeMap::new();
     for slice in existing {
         let name = slice.metadata.name.as_deref().unwrap_or_default();
-        slice_by_pod.extend(slice.endpoints.iter().flatten().filter_map(target_uid).map(|uid| (uid, name)));
+        slice_by_pod
+            .extend(slice.endpoints.iter().flatten().filter_map(target_uid).map(|uid| (uid, name)));
     }
     slice_by_pod
 }
@@ -237,11 +291,17 @@ fn slice_by_pod(existing: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
 ///
 /// Existing endpoints keep their slice. Slices are written one at a time, so a moved endpoint could
 /// briefly be missing from all of them.
-fn assign_to_slices(endpoints: Vec<Endpoint>, number_of: impl Fn(&Endpoint) -> Option<usize>) -> BTreeMap<usize, Vec<Endpoint>> {
+fn assign_to_slices(
+    endpoints: Vec<Endpoint>,
+    number_of: impl Fn(&Endpoint) -> Option<usize>,
+) -> BTreeMap<usize, Vec<Endpoint>> {
     let mut slices: BTreeMap<usize, Vec<Endpoint>> = BTreeMap::new();
     let mut new = Vec::new();
     for endpoint in endpoints {
-        match number_of(&endpoint).map(|number| slices.entry(number).or_default()).filter(|slice| slice.len() < MAX_ENDPOINTS_PER_SLICE) {
+        match number_of(&endpoint)
+            .map(|number| slices.entry(number).or_default())
+            .filter(|slice| slice.len() < MAX_ENDPOINTS_PER_SLICE)
+        {
             Some(slice) => slice.push(endpoint),
             None => new.push(endpoint),
         }
@@ -254,16 +314,27 @@ fn assign_to_slices(endpoints: Vec<Endpoint>, number_of: impl Fn(&Endpoint) -> O
         slices.entry(number).or_default().push(endpoint);
     }
     // Use a stable order so that the next reconciliation finds no difference.
-    let key = |endpoint: &Endpoint| endpoint.target_ref.as_ref().map(|target| (target.name.clone(), target.uid.clone()));
+    let key = |endpoint: &Endpoint| {
+        endpoint.target_ref.as_ref().map(|target| (target.name.clone(), target.uid.clone()))
+    };
     slices.values_mut().for_each(|slice| slice.sort_by_cached_key(key));
     slices
 }
 
 fn slice_name(service: &Service, ports: &Ports, number: usize) -> String {
-    format!("{}-{}", service.metadata.name.as_deref().unwrap_or_default(), suffix(ownership::uid(&service.metadata), ports, number))
+    format!(
+        "{}-{}",
+        service.metadata.name.as_deref().unwrap_or_default(),
+        suffix(ownership::uid(&service.metadata), ports, number)
+    )
 }
 
-fn slice(service: &Service, ports: &Ports, number: usize, endpoints: Vec<Endpoint>) -> EndpointSlice {
+fn slice(
+    service: &Service,
+    ports: &Ports,
+    number: usize,
+    endpoints: Vec<Endpoint>,
+) -> EndpointSlice {
     let service_name = service.metadata.name.clone().unwrap_or_default();
     let mut labels: BTreeMap<String, String> = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.into(), service_name);
@@ -309,10 +380,17 @@ fn suffix(uid: &str, ports: &Ports, number: usize) -> String {
 }
 
 /// Returns the Endpoints to write, or `None` if they are up to date.
-fn next_endpoints(service: &Service, backends: &[Backend<'_>], existing: Option<&Endpoints>) -> Option<Endpoints> {
+fn next_endpoints(
+    service: &Service,
+    backends: &[Backend<'_>],
+    existing: Option<&Endpoints>,
+) -> Option<Endpoints> {
     let publish = publishes_not_ready(service);
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
-    let included = backends.iter().filter(|backend| publish || !backend.terminating).filter(|backend| !backend.ports.is_empty() || is_headless(service));
+    let included = backends
+        .iter()
+        .filter(|backend| publish || !backend.terminating)
+        .filter(|backend| !backend.ports.is_empty() || is_headless(service));
     let total = included.clone().count();
     for backend in included.take(MAX_ENDPOINTS_ADDRESSES) {
         let address = EndpointAddress {
@@ -324,13 +402,15 @@ fn next_endpoints(service: &Service, backends: &[Backend<'_>], existing: Option<
         let (ready, not_ready) = groups.entry(backend.ports.clone()).or_default();
         if backend.ready || publish { ready.push(address) } else { not_ready.push(address) }
     }
-    let non_empty = |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
+    let non_empty =
+        |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
     let subsets: Vec<EndpointSubset> = groups
         .into_iter()
         .map(|(ports, (ready, not_ready))| EndpointSubset {
             addresses: non_empty(ready),
             not_ready_addresses: non_empty(not_ready),
-            ports: Some(ports.iter().map(subset_port).collect::<Vec<_>>()).filter(|ports| !ports.is_empty()),
+            ports: Some(ports.iter().map(subset_port).collect::<Vec<_>>())
+                .filter(|ports| !ports.is_empty()),
         })
         .collect();
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
@@ -338,7 +418,8 @@ fn next_endpoints(service: &Service, backends: &[Backend<'_>], existing: Option<
     if is_headless(service) {
         labels.insert(HEADLESS.into(), String::new());
     }
-    let mut annotations = existing.and_then(|existing| existing.metadata.annotations.clone()).unwrap_or_default();
+    let mut annotations =
+        existing.and_then(|existing| existing.metadata.annotations.clone()).unwrap_or_default();
     if total > MAX_ENDPOINTS_ADDRESSES {
         annotations.insert(OVER_CAPACITY.into(), "truncated".into());
     } else {
@@ -350,18 +431,27 @@ fn next_endpoints(service: &Service, backends: &[Backend<'_>], existing: Option<
         ..ObjectMeta::default()
     });
     let next = Endpoints {
-        metadata: ObjectMeta { labels: Some(labels), annotations: Some(annotations).filter(|map| !map.is_empty()), ..base },
+        metadata: ObjectMeta {
+            labels: Some(labels),
+            annotations: Some(annotations).filter(|map| !map.is_empty()),
+            ..base
+        },
         subsets: Some(subsets).filter(|subsets| !subsets.is_empty()),
     };
     let unchanged = existing.is_some_and(|existing| {
-        let same_subsets = existing.subsets.clone().unwrap_or_default() == next.subsets.clone().unwrap_or_default();
-        same_subsets && existing.metadata.labels == next.metadata.labels
-            && existing.metadata.annotations.clone().unwrap_or_default() == next.metadata.annotations.clone().unwrap_or_default()
+        let same_subsets = existing.subsets.clone().unwrap_or_default()
+            == next.subsets.clone().unwrap_or_default();
+        same_subsets
+            && existing.metadata.labels == next.metadata.labels
+            && existing.metadata.annotations.clone().unwrap_or_default()
+                == next.metadata.annotations.clone().unwrap_or_default()
     });
     (!unchanged).then_some(next)
 }
 
-fn subset_port((name, protocol, port, app): &(String, String, Option<i32>, Option<String>)) -> SubsetPort {
+fn subset_port(
+    (name, protocol, port, app): &(String, String, Option<i32>, Option<String>),
+) -> SubsetPort {
     SubsetPort {
         name: Some(name.clone()).filter(|name| !name.is_empty()),
         protocol: Some(protocol.clone()),

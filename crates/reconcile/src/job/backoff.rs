@@ -5,26 +5,40 @@
 //! external Pod deletion resets it to zero, unless another Pod failed in the preceding 10 s
 //! (`memory::RESET_WINDOW`). Pods that are being deleted never increase the delay.
 
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_api::backoff_curve;
+
 use super::{
     memory::{BackoffRecord, LastFailure, Settings},
     pods,
 };
 use crate::ownership;
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::backoff_curve;
 
 /// Returns the record updated with the failures and successes first seen in this sync.
-pub fn next_record(record: &BackoffRecord, new_failed: &[&Pod], new_succeeded: &[&Pod], now: Timestamp) -> BackoffRecord {
+pub fn next_record(
+    record: &BackoffRecord,
+    new_failed: &[&Pod],
+    new_succeeded: &[&Pod],
+    now: Timestamp,
+) -> BackoffRecord {
     let failures: Vec<LastFailure> = new_failed
         .iter()
         .filter(|pod| !pods::is_deleting(pod))
-        .map(|pod| LastFailure { at: pods::finish_time(pod), pod_uid: ownership::uid(&pod.metadata).to_owned() })
+        .map(|pod| LastFailure {
+            at: pods::finish_time(pod),
+            pod_uid: ownership::uid(&pod.metadata).to_owned(),
+        })
         .collect();
     let mut next = match new_succeeded.iter().map(|pod| pods::finish_time(pod)).max() {
         Some(success) => {
-            let later: Vec<LastFailure> = failures.into_iter().filter(|failure| failure.at > success).collect();
-            BackoffRecord { failures: count(&later), last: later.into_iter().max(), ignored: record.ignored.clone() }
+            let later: Vec<LastFailure> =
+                failures.into_iter().filter(|failure| failure.at > success).collect();
+            BackoffRecord {
+                failures: count(&later),
+                last: later.into_iter().max(),
+                ignored: record.ignored.clone(),
+            }
         }
         None if failures.is_empty() => return record.clone(),
         None => BackoffRecord {
@@ -48,10 +62,18 @@ fn count(failures: &[LastFailure]) -> u32 {
 /// Applies the Job's back-off annotations (`piecework_api::backoff_curve`) to `settings`. Invalid
 /// values, which validation normally rejects, are ignored.
 pub fn settings_for_job(job: &Job, settings: &Settings) -> Settings {
-    let annotated_delay = |name: &str| job.metadata.annotations.as_ref()?.get(name).and_then(|text| backoff_curve::parse_delay(text));
+    let annotated_delay = |name: &str| {
+        job.metadata
+            .annotations
+            .as_ref()?
+            .get(name)
+            .and_then(|text| backoff_curve::parse_delay(text))
+    };
     let mut settings = settings.clone();
-    settings.backoff_base = annotated_delay(backoff_curve::BASE_ANNOTATION).unwrap_or(settings.backoff_base);
-    settings.backoff_cap = annotated_delay(backoff_curve::CAP_ANNOTATION).unwrap_or(settings.backoff_cap);
+    settings.backoff_base =
+        annotated_delay(backoff_curve::BASE_ANNOTATION).unwrap_or(settings.backoff_base);
+    settings.backoff_cap =
+        annotated_delay(backoff_curve::CAP_ANNOTATION).unwrap_or(settings.backoff_cap);
     settings
 }
 
@@ -82,13 +104,16 @@ mod tests {
         let seconds: Vec<i64> = (0..10).map(|n| delay(n, &settings).as_secs()).collect();
         assert_eq!(seconds, [0, 10, 20, 40, 80, 160, 320, 360, 360, 360]);
         assert_eq!(delay(u32::MAX, &settings).as_secs(), 360);
-        let upstream = Settings { backoff_cap: SignedDuration::from_mins(10), ..Settings::default() };
+        let upstream =
+            Settings { backoff_cap: SignedDuration::from_mins(10), ..Settings::default() };
         assert_eq!(delay(7, &upstream).as_secs(), 600);
     }
 
     #[test]
     fn node_clock_skew_does_not_extend_delay() {
-        let mut cluster = crate::job::test_cluster::TestCluster::with_job(|spec| (spec.parallelism, spec.completions) = (Some(2), Some(3)));
+        let mut cluster = crate::job::test_cluster::TestCluster::with_job(|spec| {
+            (spec.parallelism, spec.completions) = (Some(2), Some(3))
+        });
         cluster.settle();
         cluster.advance(3600);
         for (uid, code) in cluster.active().iter().zip([0, 1]) {
@@ -116,22 +141,32 @@ mod tests {
         for (base, cap, expected) in rows {
             let mut job = Job::default();
             let annotations = job.metadata.annotations.get_or_insert_default();
-            for (name, text) in [(backoff_curve::BASE_ANNOTATION, base), (backoff_curve::CAP_ANNOTATION, cap)] {
+            for (name, text) in
+                [(backoff_curve::BASE_ANNOTATION, base), (backoff_curve::CAP_ANNOTATION, cap)]
+            {
                 annotations.extend(text.map(|text| (name.to_owned(), text.to_owned())));
             }
             let settings = settings_for_job(&job, &Settings::default());
-            let delays = [1, 2, 3, 4, u32::MAX].map(|failures| delay(failures, &settings).as_millis());
+            let delays =
+                [1, 2, 3, 4, u32::MAX].map(|failures| delay(failures, &settings).as_millis());
             assert_eq!(delays, expected, "{base:?} {cap:?}");
         }
     }
 
     #[test]
     fn annotation_changes_apply_to_running_job() {
-        let mut cluster = crate::job::test_cluster::TestCluster::with_job(|spec| spec.backoff_limit = Some(20));
-        let annotate = |cluster: &mut crate::job::test_cluster::TestCluster, name: &str, text: &str| {
-            cluster.job.metadata.annotations.get_or_insert_default().insert(name.into(), text.into());
-            cluster.touch_job();
-        };
+        let mut cluster =
+            crate::job::test_cluster::TestCluster::with_job(|spec| spec.backoff_limit = Some(20));
+        let annotate =
+            |cluster: &mut crate::job::test_cluster::TestCluster, name: &str, text: &str| {
+                cluster
+                    .job
+                    .metadata
+                    .annotations
+                    .get_or_insert_default()
+                    .insert(name.into(), text.into());
+                cluster.touch_job();
+            };
         annotate(&mut cluster, backoff_curve::BASE_ANNOTATION, "3s");
         let mut delays = Vec::new();
         for round in 0..5 {

@@ -1,6 +1,16 @@
 //! Decides which Pods a Job keeps, adopts or releases (spec/jobs.md 4.4). Pods owned by another
 //! controller are ignored.
 
+use std::sync::Arc;
+
+use k8s_openapi::{
+    api::{
+        batch::v1::{Job, JobSpec},
+        core::v1::Pod,
+    },
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
+
 use super::{
     memory::TrackedState,
     pod_summary::{self, PodSummary},
@@ -9,14 +19,6 @@ use crate::{
     label_selector,
     ownership::{self, ObjectRef},
 };
-use k8s_openapi::{
-    api::{
-        batch::v1::{Job, JobSpec},
-        core::v1::Pod,
-    },
-    apimachinery::pkg::apis::meta::v1::OwnerReference,
-};
-use std::sync::Arc;
 
 /// The result of matching candidate Pods against a Job.
 #[derive(Debug, Default)]
@@ -36,13 +38,21 @@ pub fn owner_reference(job: &Job) -> OwnerReference {
 }
 
 /// Classifies `pods` by their controller reference and the Job's selector.
-pub fn claim<'a>(job: &Job, spec: &JobSpec, pods: &'a [Arc<Pod>], state: &TrackedState) -> Claim<'a> {
+pub fn claim<'a>(
+    job: &Job,
+    spec: &JobSpec,
+    pods: &'a [Arc<Pod>],
+    state: &TrackedState,
+) -> Claim<'a> {
     let job_uid = ownership::uid(&job.metadata);
     let deleting = job.metadata.deletion_timestamp.is_some();
     let mut owned = Vec::with_capacity(pods.len());
     let (mut adopted, mut released, mut untracked) = (Vec::new(), Vec::new(), Vec::new());
-    for pod in pods.iter().map(Arc::as_ref).filter(|pod| pod.metadata.namespace == job.metadata.namespace) {
-        let selected = || label_selector::matches(spec.selector.as_ref(), pod.metadata.labels.as_ref());
+    for pod in
+        pods.iter().map(Arc::as_ref).filter(|pod| pod.metadata.namespace == job.metadata.namespace)
+    {
+        let selected =
+            || label_selector::matches(spec.selector.as_ref(), pod.metadata.labels.as_ref());
         match ownership::controller(&pod.metadata) {
             Some(owner) if owner.uid != job_uid => {}
             Some(_) if selected() => owned.push(PodSummary::new(pod, false, spec, state)),
@@ -57,7 +67,12 @@ pub fn claim<'a>(job: &Job, spec: &JobSpec, pods: &'a [Arc<Pod>], state: &Tracke
             _ => {}
         }
     }
-    Claim { owned, adopt: references(adopted), release: references(released), untrack: references(untracked) }
+    Claim {
+        owned,
+        adopt: references(adopted),
+        release: references(released),
+        untrack: references(untracked),
+    }
 }
 
 fn references(mut pods: Vec<&Pod>) -> Vec<ObjectRef> {

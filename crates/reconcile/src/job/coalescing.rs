@@ -7,13 +7,14 @@
 //!
 //! No count is lost: a Pod keeps its finalizer until it is recorded, so every sync sees it again.
 
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::batch::v1::JobStatus;
+
 use super::{
     TrackedState,
     pod_summary::{PodSummary, State},
     snapshot::Snapshot,
 };
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::batch::v1::JobStatus;
 
 /// Maximum time that a status write is deferred. Upstream batches for one second.
 pub const STATUS_PERIOD: SignedDuration = SignedDuration::from_millis(200);
@@ -21,18 +22,32 @@ pub const STATUS_PERIOD: SignedDuration = SignedDuration::from_millis(200);
 pub const MAX_COALESCED_SUCCESSES: usize = 64;
 
 /// Returns how long counting may be deferred, or `None` to count now.
-pub(super) fn defer_counting_until(snapshot: &Snapshot<'_>, stored: &JobStatus, state: &TrackedState, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn defer_counting_until(
+    snapshot: &Snapshot<'_>,
+    stored: &JobStatus,
+    state: &TrackedState,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let until = period_end(state.written_at?, now)?;
     let only_successes = stored.succeeded.is_some()
         && snapshot.uncounted.iter().all(|member| member.state == State::Succeeded)
         && snapshot.terminating.is_empty()
         && snapshot.backoff == state.backoff;
-    (only_successes && !was_rejected(state) && snapshot.recorded_uids.is_empty() && snapshot.uncounted.len() < MAX_COALESCED_SUCCESSES).then_some(until)
+    (only_successes
+        && !was_rejected(state)
+        && snapshot.recorded_uids.is_empty()
+        && snapshot.uncounted.len() < MAX_COALESCED_SUCCESSES)
+        .then_some(until)
 }
 
 /// Returns how long a Job's first status may be deferred, which saves a third of a short Job's
 /// writes. `creates` is true if this sync creates Pods.
-pub(super) fn defer_first_status_until(owned: &[PodSummary<'_>], creates: bool, state: &TrackedState, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn defer_first_status_until(
+    owned: &[PodSummary<'_>],
+    creates: bool,
+    state: &TrackedState,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let since = if creates { state.is_new().then_some(now) } else { state.status_deferred_since }?;
     let all_starting = owned.iter().all(|member| member.state == State::Active && !member.ready);
     period_end(since, now).filter(|_| state.is_under_load && all_starting && !was_rejected(state))
@@ -51,19 +66,27 @@ fn was_rejected(state: &TrackedState) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::{Stage, test_cluster::TestCluster};
-    use super::*;
     use k8s_openapi::api::batch::v1::JobSpec;
+
+    use super::{
+        super::{Stage, test_cluster::TestCluster},
+        *,
+    };
 
     /// Builds a Job with 1000 completions whose first success has just been counted.
     fn running_job(mode: &str, parallelism: i32) -> TestCluster {
         let mut cluster = TestCluster::with_job(|spec| {
-            (spec.completions, spec.parallelism, spec.completion_mode) = (Some(1000), Some(parallelism), Some(mode.into()));
+            (spec.completions, spec.parallelism, spec.completion_mode) =
+                (Some(1000), Some(parallelism), Some(mode.into()));
         });
         cluster.coalesces = true;
         cluster.settle();
         finish_pods(&mut cluster, 1, true);
-        assert_eq!(cluster.counts(), (1, 0, parallelism, 0), "the first success must be counted immediately");
+        assert_eq!(
+            cluster.counts(),
+            (1, 0, parallelism, 0),
+            "the first success must be counted immediately"
+        );
         cluster
     }
 
@@ -81,12 +104,21 @@ mod tests {
             let due = cluster.now + STATUS_PERIOD;
             for created in [7, 9, 11] {
                 assert_eq!(finish_pods(&mut cluster, 2, true), Some(due), "{mode}");
-                assert_eq!((cluster.created.len(), cluster.active().len(), cluster.counts().0), (created, 4, 1), "{mode}");
+                assert_eq!(
+                    (cluster.created.len(), cluster.active().len(), cluster.counts().0),
+                    (created, 4, 1),
+                    "{mode}"
+                );
             }
             cluster.now = due;
             cluster.observe_all();
             let plan = cluster.plan();
-            assert!(plan.stages.iter().any(|stage| matches!(stage, Stage::RemoveFinalizers(pods) if pods.len() == 6)), "{plan:?}");
+            assert!(
+                plan.stages
+                    .iter()
+                    .any(|stage| matches!(stage, Stage::RemoveFinalizers(pods) if pods.len() == 6)),
+                "{plan:?}"
+            );
             cluster.settle();
             assert_eq!((cluster.created.len(), cluster.counts()), (11, (7, 0, 4, 0)), "{mode}");
         }
@@ -98,7 +130,11 @@ mod tests {
         // The last column is the expected `succeeded`, including the deferred success.
         let rows: [(&str, Trigger, i32); 8] = [
             ("a failure", |cluster| _ = finish_pods(cluster, 1, false), 2),
-            ("many successes", |cluster| _ = finish_pods(cluster, MAX_COALESCED_SUCCESSES - 1, true), 1 + MAX_COALESCED_SUCCESSES as i32),
+            (
+                "many successes",
+                |cluster| _ = finish_pods(cluster, MAX_COALESCED_SUCCESSES - 1, true),
+                1 + MAX_COALESCED_SUCCESSES as i32,
+            ),
             ("a deletion", |cluster| cluster.delete(&cluster.active()[0]), 2),
             ("a suspension", |cluster| cluster.change_spec(|spec| spec.suspend = Some(true)), 2),
             ("fewer Pods", |cluster| cluster.change_spec(|spec| spec.parallelism = Some(1)), 2),
@@ -118,7 +154,8 @@ mod tests {
 
     /// Builds a Job that created two Pods just before a second boundary and has no status yet.
     fn job_started_under_load() -> TestCluster {
-        let mut cluster = TestCluster::with_job(|spec| (spec.completions, spec.parallelism) = (Some(2), Some(2)));
+        let mut cluster =
+            TestCluster::with_job(|spec| (spec.completions, spec.parallelism) = (Some(2), Some(2)));
         cluster.now += SignedDuration::from_millis(950);
         cluster.state.is_under_load = true;
         assert_eq!(cluster.settle(), Some(cluster.now + STATUS_PERIOD));
@@ -145,7 +182,10 @@ mod tests {
             ("a deletion", |cluster| cluster.delete(&cluster.active()[0])),
             ("a suspension", |cluster| cluster.change_spec(|spec| spec.suspend = Some(true))),
             ("fewer Pods", |cluster| cluster.change_spec(|spec| spec.parallelism = Some(1))),
-            ("more Pods", |cluster| cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(3), Some(3)))),
+            ("more Pods", |cluster| {
+                cluster
+                    .change_spec(|spec| (spec.completions, spec.parallelism) = (Some(3), Some(3)))
+            }),
             ("a rejected request", |cluster| cluster.state.creation_rejected = true),
             ("no load", |cluster| cluster.state.is_under_load = false),
             ("a controller restart", |cluster| {
@@ -159,13 +199,19 @@ mod tests {
             trigger(&mut cluster);
             cluster.settle();
             assert!(cluster.job.status.is_some(), "{case}");
-            assert!(cluster.status().start_time.is_none_or(|start_time| start_time.0 <= cluster.now), "{case}");
+            assert!(
+                cluster.status().start_time.is_none_or(|start_time| start_time.0 <= cluster.now),
+                "{case}"
+            );
         }
     }
 
     #[test]
     fn status_of_job_without_pods_is_not_deferred() {
-        for change in [|spec: &mut JobSpec| spec.suspend = Some(true), |spec: &mut JobSpec| spec.parallelism = Some(0)] {
+        for change in [
+            |spec: &mut JobSpec| spec.suspend = Some(true),
+            |spec: &mut JobSpec| spec.parallelism = Some(0),
+        ] {
             let mut cluster = TestCluster::with_job(change);
             cluster.state.is_under_load = true;
             assert_eq!((cluster.settle(), cluster.job.status.is_some()), (None, true));

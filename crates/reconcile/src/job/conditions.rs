@@ -20,16 +20,29 @@ pub const SUSPENDED: &str = "Suspended";
 
 /// Returns the condition of this type if its status is `True`.
 pub fn find_true<'a>(status: &'a JobStatus, type_: &str) -> Option<&'a JobCondition> {
-    status.conditions.iter().flatten().find(|condition| condition.type_ == type_ && condition.status == "True")
+    status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == type_ && condition.status == "True")
 }
 
 /// Returns whether the Job is `Complete` or `Failed`.
 pub fn is_finished(job: &Job) -> bool {
-    job.status.as_ref().is_some_and(|status| find_true(status, COMPLETE).or_else(|| find_true(status, FAILED)).is_some())
+    job.status.as_ref().is_some_and(|status| {
+        find_true(status, COMPLETE).or_else(|| find_true(status, FAILED)).is_some()
+    })
 }
 
 /// Adds or replaces a condition. Returns `false` if its status, reason and message already match.
-pub fn set(status: &mut JobStatus, type_: &str, value: &str, reason: &str, message: &str, now: Timestamp) -> bool {
+pub fn set(
+    status: &mut JobStatus,
+    type_: &str,
+    value: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> bool {
     let conditions = status.conditions.get_or_insert_default();
     let time = Some(Time(whole_seconds(now)));
     // The API server omits empty strings.
@@ -43,7 +56,13 @@ pub fn set(status: &mut JobStatus, type_: &str, value: &str, reason: &str, messa
         last_transition_time: time,
     };
     match conditions.iter_mut().find(|condition| condition.type_ == type_) {
-        Some(old) if old.status == new.status && old.reason == new.reason && old.message == new.message => false,
+        Some(old)
+            if old.status == new.status
+                && old.reason == new.reason
+                && old.message == new.message =>
+        {
+            false
+        }
         Some(old) => {
             *old = new;
             true

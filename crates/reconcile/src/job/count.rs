@@ -3,6 +3,10 @@
 //! A finished Pod's UID is first stored in the status, then its finalizer is removed, and only then
 //! is it added to a counter.
 
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::batch::v1::{JobSpec, JobStatus, UncountedTerminatedPods};
+
 use super::{
     failure_policy::{self, Verdict},
     indexed::Progress,
@@ -11,8 +15,6 @@ use super::{
     pods,
 };
 use crate::ownership::ObjectRef;
-use k8s_openapi::api::batch::v1::{JobSpec, JobStatus, UncountedTerminatedPods};
-use std::collections::BTreeSet;
 
 /// Limit on the UIDs in `status.uncountedTerminatedPods` plus the indexes completed in one sync
 /// (spec/jobs.md appendix B).
@@ -68,10 +70,13 @@ impl Tally {
         if let Some(progress) = &self.progress {
             progress.write(status);
         }
-        status.succeeded = counter(self.progress.as_ref().map_or(self.succeeded, |progress| progress.completed.len()));
+        status.succeeded = counter(
+            self.progress.as_ref().map_or(self.succeeded, |progress| progress.completed.len()),
+        );
         status.failed = counter(self.failed);
         status.uncounted_terminated_pods = Some(UncountedTerminatedPods {
-            succeeded: (!self.uncounted_succeeded.is_empty()).then(|| self.uncounted_succeeded.clone()),
+            succeeded: (!self.uncounted_succeeded.is_empty())
+                .then(|| self.uncounted_succeeded.clone()),
             failed: (!self.uncounted_failed.is_empty()).then(|| self.uncounted_failed.clone()),
         });
     }
@@ -92,7 +97,12 @@ pub struct RecordedPods {
 }
 
 /// Records the UIDs and completed indexes of `candidates` in the tally (step 2).
-pub fn record_pods(tally: &mut Tally, candidates: &[PodSummary<'_>], spec: &JobSpec, outcome: Option<&Outcome>) -> RecordedPods {
+pub fn record_pods(
+    tally: &mut Tally,
+    candidates: &[PodSummary<'_>],
+    spec: &JobSpec,
+    outcome: Option<&Outcome>,
+) -> RecordedPods {
     let failing = matches!(outcome, Some(Outcome::Failure { .. }));
     let early = outcome.is_some_and(Outcome::is_early_success);
     let uncounted_uids = tally.uncounted_uids();
@@ -117,7 +127,8 @@ pub fn record_pods(tally: &mut Tally, candidates: &[PodSummary<'_>], spec: &JobS
         let new_entry = match (entry, &tally.progress, member.index) {
             (None, ..) | (_, Some(_), None) => None,
             (Some(Entry::Succeeded), Some(progress), Some(index)) => {
-                (progress.is_unfinished(index) && !completed.contains(&index)).then_some(Entry::Succeeded)
+                (progress.is_unfinished(index) && !completed.contains(&index))
+                    .then_some(Entry::Succeeded)
             }
             (entry, ..) => entry,
         };

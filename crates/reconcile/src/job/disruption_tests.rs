@@ -1,14 +1,16 @@
 //! A disruption that the failure policy ignores costs neither retries nor time (spec/jobs.md 4.7).
 #![allow(clippy::unwrap_used)]
 
-use super::test_cluster::TestCluster;
 use serde_json::{Value, json};
+
+use super::test_cluster::TestCluster;
 
 /// A NonIndexed Job, an Indexed Job and one with a limit per index. Each allows two failures.
 fn start_jobs(rule: &Value) -> [TestCluster; 3] {
     [("NonIndexed", None), ("Indexed", None), ("Indexed", Some(2))].map(|(mode, per_index)| {
         let mut cluster = TestCluster::with_job(|spec| {
-            (spec.completion_mode, spec.backoff_limit, spec.backoff_limit_per_index) = (Some(mode.into()), Some(2), per_index);
+            (spec.completion_mode, spec.backoff_limit, spec.backoff_limit_per_index) =
+                (Some(mode.into()), Some(2), per_index);
             spec.pod_failure_policy = serde_json::from_value(json!({"rules": [rule]})).unwrap();
         });
         cluster.settle();
@@ -56,11 +58,18 @@ fn ignored_disruptions_use_no_retries_and_cause_no_delay() {
         for mut cluster in start_jobs(&rule) {
             assert_eq!([137; 4].map(|code| fail_pod(&mut cluster, cause, code)), [0; 4], "{rule}");
             assert_eq!(cluster.counts(), (0, 0, 1, 0));
-            assert_eq!([1; 2].map(|code| fail_pod(&mut cluster, |_, _| {}, code)), [10, 20], "{rule}");
+            assert_eq!(
+                [1; 2].map(|code| fail_pod(&mut cluster, |_, _| {}, code)),
+                [10, 20],
+                "{rule}"
+            );
             assert_eq!(fail_pod(&mut cluster, cause, 137), 0, "no retries are left: {rule}");
             cluster.finish_all_pods(0);
             cluster.settle();
-            assert_eq!((cluster.counts(), cluster.conditions()[1].as_str()), ((1, 2, 0, 0), "Complete/CompletionsReached"));
+            assert_eq!(
+                (cluster.counts(), cluster.conditions()[1].as_str()),
+                ((1, 2, 0, 0), "Complete/CompletionsReached")
+            );
         }
     }
 }
@@ -68,7 +77,11 @@ fn ignored_disruptions_use_no_retries_and_cause_no_delay() {
 #[test]
 fn an_ignored_disruption_between_failures_leaves_the_back_off_unchanged() {
     for mut cluster in start_jobs(&on_disruption("Ignore")) {
-        let delays = [fail_pod(&mut cluster, |_, _| {}, 1), fail_pod(&mut cluster, TestCluster::disrupt, 137), fail_pod(&mut cluster, |_, _| {}, 1)];
+        let delays = [
+            fail_pod(&mut cluster, |_, _| {}, 1),
+            fail_pod(&mut cluster, TestCluster::disrupt, 137),
+            fail_pod(&mut cluster, |_, _| {}, 1),
+        ];
         assert_eq!(delays, [10, 0, 20]);
     }
 }
@@ -76,7 +89,10 @@ fn an_ignored_disruption_between_failures_leaves_the_back_off_unchanged() {
 #[test]
 fn counted_disruptions_and_ignored_exit_codes_still_back_off() {
     for mut cluster in start_jobs(&on_disruption("Count")) {
-        assert_eq!([137; 2].map(|code| fail_pod(&mut cluster, TestCluster::disrupt, code)), [10, 20]);
+        assert_eq!(
+            [137; 2].map(|code| fail_pod(&mut cluster, TestCluster::disrupt, code)),
+            [10, 20]
+        );
     }
     for mut cluster in start_jobs(&ignore_sigkill()) {
         assert_eq!([137; 3].map(|code| fail_pod(&mut cluster, |_, _| {}, code)), [10, 20, 40]);
@@ -89,7 +105,8 @@ fn a_node_that_rejects_every_pod_causes_no_tight_loop() {
         cluster.disrupt(uid);
         cluster.finish_pod(uid, 137);
         let mut pod = cluster.pods[uid].clone();
-        pod.status.as_mut().unwrap().message = Some("Pod was rejected: The node had condition: [DiskPressure]. ".into());
+        pod.status.as_mut().unwrap().message =
+            Some("Pod was rejected: The node had condition: [DiskPressure]. ".into());
         cluster.put(uid, pod);
     };
     for mut cluster in start_jobs(&on_disruption("Ignore")) {

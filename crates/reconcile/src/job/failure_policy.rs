@@ -3,12 +3,15 @@
 //! Rules with an unknown action are skipped, as are `FailIndex` rules without
 //! `backoffLimitPerIndex`.
 
-use super::pods;
 use k8s_openapi::api::{
-    batch::v1::{JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern},
+    batch::v1::{
+        JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern,
+    },
     core::v1::Pod,
 };
 use piecework_api::pod::condition;
+
+use super::pods;
 
 /// The action to take for a failed Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,8 +30,10 @@ pub enum Verdict {
 pub fn evaluate(spec: &JobSpec, pod: &Pod) -> Verdict {
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return Verdict::Count };
     for (index, rule) in policy.rules.iter().enumerate() {
-        let exit = rule.on_exit_codes.as_ref().and_then(|requirement| matching_exit(requirement, pod));
-        let condition = matching_condition(rule.on_pod_conditions.as_deref().unwrap_or_default(), pod);
+        let exit =
+            rule.on_exit_codes.as_ref().and_then(|requirement| matching_exit(requirement, pod));
+        let condition =
+            matching_condition(rule.on_pod_conditions.as_deref().unwrap_or_default(), pod);
         if exit.is_none() && condition.is_none() {
             continue;
         }
@@ -46,33 +51,54 @@ pub fn evaluate(spec: &JobSpec, pod: &Pod) -> Verdict {
 /// Whether the Pod was ended from outside and the policy ignores that (spec/jobs.md 4.7.1).
 ///
 /// Such a Pod is replaced without back-off. Other ignored failures keep theirs: no limit applies to
-/// them, so a program that always fails, or a node that rejects every Pod, would cause a tight loop.
+/// them, so a program that always fails, or a node that rejects every Pod, would cause a tight
+/// loop.
 pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
-    let disrupted = pods::is_deleting(pod) || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
+    let disrupted = pods::is_deleting(pod)
+        || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
     disrupted && evaluate(spec, pod) == Verdict::Ignore && !pods::was_rejected(pod)
 }
 
 /// Formats the message for the `FailJob` rule at index `rule`.
 fn message(pod: &Pod, rule: usize, exit: Option<(&str, i32)>, condition: Option<&str>) -> String {
-    let (namespace, name) = (pod.metadata.namespace.as_deref().unwrap_or_default(), pod.metadata.name.as_deref().unwrap_or_default());
+    let (namespace, name) = (
+        pod.metadata.namespace.as_deref().unwrap_or_default(),
+        pod.metadata.name.as_deref().unwrap_or_default(),
+    );
     match exit {
         Some((container, code)) => {
-            format!("Container {container} for pod {namespace}/{name} failed with exit code {code} matching FailJob rule at index {rule}")
+            format!(
+                "Container {container} for pod {namespace}/{name} failed with exit code {code} \
+                 matching FailJob rule at index {rule}"
+            )
         }
         None => {
             let condition = condition.unwrap_or_default();
-            format!("Pod {namespace}/{name} has condition {condition} matching FailJob rule at index {rule}")
+            format!(
+                "Pod {namespace}/{name} has condition {condition} matching FailJob rule at index \
+                 {rule}"
+            )
         }
     }
 }
 
 /// Finds the first container with a matching non-zero exit code, checking init containers last.
-fn matching_exit<'a>(requirement: &PodFailurePolicyOnExitCodesRequirement, pod: &'a Pod) -> Option<(&'a str, i32)> {
+fn matching_exit<'a>(
+    requirement: &PodFailurePolicyOnExitCodesRequirement,
+    pod: &'a Pod,
+) -> Option<(&'a str, i32)> {
     let status = pod.status.as_ref()?;
     let app = status.container_statuses.iter().flatten();
     app.chain(status.init_container_statuses.iter().flatten())
-        .filter(|container| requirement.container_name.as_ref().is_none_or(|name| *name == container.name))
-        .filter_map(|container| Some((container.name.as_str(), container.state.as_ref()?.terminated.as_ref()?.exit_code)))
+        .filter(|container| {
+            requirement.container_name.as_ref().is_none_or(|name| *name == container.name)
+        })
+        .filter_map(|container| {
+            Some((
+                container.name.as_str(),
+                container.state.as_ref()?.terminated.as_ref()?.exit_code,
+            ))
+        })
         .find(|(_, code)| match requirement.operator.as_str() {
             "In" => *code != 0 && requirement.values.contains(code),
             "NotIn" => *code != 0 && !requirement.values.contains(code),
@@ -80,28 +106,45 @@ fn matching_exit<'a>(requirement: &PodFailurePolicyOnExitCodesRequirement, pod: 
         })
 }
 
-fn matching_condition<'a>(patterns: &[PodFailurePolicyOnPodConditionsPattern], pod: &'a Pod) -> Option<&'a str> {
+fn matching_condition<'a>(
+    patterns: &[PodFailurePolicyOnPodConditionsPattern],
+    pod: &'a Pod,
+) -> Option<&'a str> {
     let conditions = pod.status.as_ref()?.conditions.as_deref().unwrap_or_default();
     let matches = |pattern: &PodFailurePolicyOnPodConditionsPattern, type_: &str, status: &str| {
         pattern.type_ == type_ && pattern.status.as_deref().unwrap_or("True") == status
     };
     conditions
         .iter()
-        .find(|condition| patterns.iter().any(|pattern| matches(pattern, &condition.type_, &condition.status)))
+        .find(|condition| {
+            patterns.iter().any(|pattern| matches(pattern, &condition.type_, &condition.status))
+        })
         .map(|condition| condition.type_.as_str())
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn first_matching_rule_decides() {
-        let exit = |action: &str, operator: &str, values: &[i32]| json!({"action": action, "onExitCodes": {"operator": operator, "values": values}});
-        let disrupted = |action: &str| json!({"action": action, "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
-        const FAIL: &str = "Container main for pod ns/p failed with exit code 42 matching FailJob rule at index";
+        let exit = |action: &str, operator: &str, values: &[i32]| {
+            json!({
+                "action": action,
+                "onExitCodes": {"operator": operator, "values": values},
+            })
+        };
+        let disrupted = |action: &str| {
+            json!({
+                "action": action,
+                "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}],
+            })
+        };
+        const FAIL: &str =
+            "Container main for pod ns/p failed with exit code 42 matching FailJob rule at index";
         // (rules, expected for a Pod that ended with 42 and was disrupted)
         let rows = [
             (json!([]), Verdict::Count),
@@ -110,19 +153,48 @@ mod tests {
             (json!([exit("FailJob", "NotIn", &[1])]), Verdict::FailJob(format!("{FAIL} 0"))),
             (json!([exit("Ignore", "NotIn", &[42])]), Verdict::Count),
             (json!([exit("Ignore", "Near", &[42])]), Verdict::Count),
-            (json!([exit("Explode", "In", &[42]), exit("FailJob", "In", &[42])]), Verdict::FailJob(format!("{FAIL} 1"))),
+            (
+                json!([exit("Explode", "In", &[42]), exit("FailJob", "In", &[42])]),
+                Verdict::FailJob(format!("{FAIL} 1")),
+            ),
             (json!([exit("Count", "In", &[42]), exit("FailJob", "In", &[42])]), Verdict::Count),
             (json!([disrupted("Ignore"), exit("FailJob", "In", &[42])]), Verdict::Ignore),
             (
                 json!([disrupted("FailJob")]),
-                Verdict::FailJob("Pod ns/p has condition DisruptionTarget matching FailJob rule at index 0".into()),
+                Verdict::FailJob(
+                    "Pod ns/p has condition DisruptionTarget matching FailJob rule at index 0"
+                        .into(),
+                ),
             ),
         ];
-        let pod: Pod = piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "status": {"phase": "Failed",
-            "conditions": [{"type": "Ready", "status": "False"}, {"type": "DisruptionTarget", "status": "True"}],
-            "containerStatuses": [
-                {"name": "side", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 0}}},
-                {"name": "main", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 42}}}]}}))
+        let pod: Pod = piecework_codec::from_value(json!({
+            "metadata": {"name": "p", "namespace": "ns"},
+            "status": {
+                "phase": "Failed",
+                "conditions": [
+                    {"type": "Ready", "status": "False"},
+                    {"type": "DisruptionTarget", "status": "True"}
+                ],
+                "containerStatuses": [
+                    {
+                        "name": "side",
+                        "image": "",
+                        "imageID": "",
+                        "ready": false,
+                        "restartCount": 0,
+                        "state": {"terminated": {"exitCode": 0}},
+                    },
+                    {
+                        "name": "main",
+                        "image": "",
+                        "imageID": "",
+                        "ready": false,
+                        "restartCount": 0,
+                        "state": {"terminated": {"exitCode": 42}},
+                    }
+                ],
+            },
+        }))
         .unwrap();
         for (rules, expected) in rows {
             let policy = serde_json::from_value(json!({"rules": rules})).unwrap();
@@ -133,10 +205,26 @@ mod tests {
 
     #[test]
     fn a_container_name_restricts_the_rule() {
-        let rule =
-            |name: &str| json!({"rules": [{"action": "Ignore", "onExitCodes": {"containerName": name, "operator": "In", "values": [1]}}]});
-        let pod: Pod = piecework_codec::from_value(json!({"status": {"initContainerStatuses": [
-            {"name": "prepare", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 1}}}]}}))
+        let rule = |name: &str| {
+            json!({
+                "rules": [{
+                    "action": "Ignore",
+                    "onExitCodes": {"containerName": name, "operator": "In", "values": [1]},
+                }],
+            })
+        };
+        let pod: Pod = piecework_codec::from_value(json!({
+            "status": {
+                "initContainerStatuses": [{
+                    "name": "prepare",
+                    "image": "",
+                    "imageID": "",
+                    "ready": false,
+                    "restartCount": 0,
+                    "state": {"terminated": {"exitCode": 1}},
+                }],
+            },
+        }))
         .unwrap();
         for (name, expected) in [("prepare", Verdict::Ignore), ("main", Verdict::Count)] {
             let policy = serde_json::from_value(rule(name)).unwrap();

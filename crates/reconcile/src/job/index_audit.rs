@@ -4,12 +4,14 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{count, indexed::COMPLETION_INDEX, pods};
+use std::collections::{BTreeMap, BTreeSet};
+
 use k8s_openapi::api::{
     batch::v1::{Job, JobStatus},
     core::v1::Pod,
 };
-use std::collections::{BTreeMap, BTreeSet};
+
+use super::{count, indexed::COMPLETION_INDEX, pods};
 
 /// Naively expands an index list.
 pub fn parse_indexes(text: Option<&str>) -> BTreeSet<i32> {
@@ -31,11 +33,26 @@ pub fn check_status_write(job: &Job, pods: &BTreeMap<String, Pod>, new: &JobStat
     let spec = job.spec.as_ref().unwrap();
     let completions = spec.completions.unwrap();
     let old = job.status.clone().unwrap_or_default();
-    let in_range = |indexes: BTreeSet<i32>| -> BTreeSet<i32> { indexes.into_iter().filter(|index| *index < completions).collect() };
-    let (before, after) = (in_range(parse_indexes(old.completed_indexes.as_deref())), parse_indexes(new.completed_indexes.as_deref()));
-    let (failed_before, failed) = (in_range(parse_indexes(old.failed_indexes.as_deref())), parse_indexes(new.failed_indexes.as_deref()));
-    assert_eq!(new.succeeded.unwrap_or(0), after.len() as i32, "succeeded is the number of completed indexes");
-    assert!(after.is_superset(&before) && failed.is_superset(&failed_before), "an index was dropped from the status");
+    let in_range = |indexes: BTreeSet<i32>| -> BTreeSet<i32> {
+        indexes.into_iter().filter(|index| *index < completions).collect()
+    };
+    let (before, after) = (
+        in_range(parse_indexes(old.completed_indexes.as_deref())),
+        parse_indexes(new.completed_indexes.as_deref()),
+    );
+    let (failed_before, failed) = (
+        in_range(parse_indexes(old.failed_indexes.as_deref())),
+        parse_indexes(new.failed_indexes.as_deref()),
+    );
+    assert_eq!(
+        new.succeeded.unwrap_or(0),
+        after.len() as i32,
+        "succeeded is the number of completed indexes"
+    );
+    assert!(
+        after.is_superset(&before) && failed.is_superset(&failed_before),
+        "an index was dropped from the status"
+    );
     assert!(after.is_disjoint(&failed), "an index is completed and failed");
     assert!(after.union(&failed).all(|index| *index < completions), "an index is out of range");
     assert_eq!(new.failed_indexes.is_some(), spec.backoff_limit_per_index.is_some());
@@ -44,19 +61,35 @@ pub fn check_status_write(job: &Job, pods: &BTreeMap<String, Pod>, new: &JobStat
     let entries = after.difference(&before).count() + lists.failed.map_or(0, |list| list.len());
     assert!(entries <= count::UNCOUNTED_LIMIT);
     for index in after.difference(&before) {
-        assert!(pods.values().any(|pod| pods::has_succeeded(pod) && index_of(pod) == Some(*index)), "completed index {index} has no succeeded Pod");
+        assert!(
+            pods.values().any(|pod| pods::has_succeeded(pod) && index_of(pod) == Some(*index)),
+            "completed index {index} has no succeeded Pod"
+        );
     }
     for index in failed.difference(&failed_before) {
         let is_failed = |pod: &Pod| pods::phase(pod) == "Failed" || pods::is_deleting(pod);
-        assert!(pods.values().any(|pod| is_failed(pod) && index_of(pod) == Some(*index)), "failed index {index} has no failed Pod");
+        assert!(
+            pods.values().any(|pod| is_failed(pod) && index_of(pod) == Some(*index)),
+            "failed index {index} has no failed Pod"
+        );
     }
 }
 
 /// Asserts that the new Pod's index is unfinished and has no active Pod.
-pub fn check_creation(job: &Job, completions: Option<i32>, pods: &BTreeMap<String, Pod>, new: &Pod) {
+pub fn check_creation(
+    job: &Job,
+    completions: Option<i32>,
+    pods: &BTreeMap<String, Pod>,
+    new: &Pod,
+) {
     let status = job.status.clone().unwrap_or_default();
     let index = index_of(new).unwrap();
-    let done = [status.completed_indexes, status.failed_indexes].iter().any(|text| parse_indexes(text.as_deref()).contains(&index));
+    let done = [status.completed_indexes, status.failed_indexes]
+        .iter()
+        .any(|text| parse_indexes(text.as_deref()).contains(&index));
     assert!(!done && index < completions.unwrap(), "index {index} needs no Pod");
-    assert!(!pods.values().any(|pod| pods::is_active(pod) && index_of(pod) == Some(index)), "index {index} already has an active Pod");
+    assert!(
+        !pods.values().any(|pod| pods::is_active(pod) && index_of(pod) == Some(index)),
+        "index {index} already has an active Pod"
+    );
 }

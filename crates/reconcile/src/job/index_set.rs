@@ -83,7 +83,8 @@ fn parse_index(text: &str) -> Option<i32> {
 /// Collects unsorted, possibly overlapping ranges. Inverted ranges are dropped.
 impl FromIterator<(i32, i32)> for IndexSet {
     fn from_iter<I: IntoIterator<Item = (i32, i32)>>(items: I) -> Self {
-        let mut sorted: Vec<(i32, i32)> = items.into_iter().filter(|(low, high)| low <= high).collect();
+        let mut sorted: Vec<(i32, i32)> =
+            items.into_iter().filter(|(low, high)| low <= high).collect();
         sorted.sort_unstable();
         let mut ranges: Vec<(i32, i32)> = Vec::new();
         for (low, high) in sorted {
@@ -99,9 +100,11 @@ impl FromIterator<(i32, i32)> for IndexSet {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
-    use proptest::prelude::*;
     use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn parses_and_formats() {
@@ -149,23 +152,39 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_the_naive_set(one in prop::collection::btree_set(0i32..60, 0..40), other in prop::collection::btree_set(0i32..60, 0..40), limit in 0i32..70) {
+        fn agrees_with_the_naive_set(
+            one in prop::collection::btree_set(0i32..60, 0..40),
+            other in prop::collection::btree_set(0i32..60, 0..40),
+            limit in 0i32..70
+        ) {
             let set = IndexSet::default().with(one.iter().copied());
             prop_assert_eq!(set.format(), naive_text(&one));
-            let truncated: BTreeSet<i32> = one.iter().copied().filter(|index| *index < limit).collect();
+            let truncated: BTreeSet<i32> = one.iter().copied().filter(
+                |index| *index < limit
+            ).collect();
             prop_assert_eq!(IndexSet::parse(&set.format(), limit).format(), naive_text(&truncated));
             prop_assert_eq!(set.len(), one.len() as i64);
             let union: BTreeSet<i32> = one.union(&other).copied().collect();
             let both = set.with(other.iter().copied());
             prop_assert_eq!(both.format(), naive_text(&union));
-            prop_assert_eq!(set.intersection_len(&IndexSet::default().with(other.iter().copied())), one.intersection(&other).count() as i64);
+            prop_assert_eq!(
+                set.intersection_len(&IndexSet::default().with(other.iter().copied())),
+                one.intersection(&other).count() as i64
+            );
             for index in 0..70 {
                 prop_assert_eq!(both.contains(index), union.contains(&index));
-                let end = union.contains(&index).then(|| (index..).take_while(|i| union.contains(i)).last().unwrap());
+                let end = union.contains(&index).then(
+                    || (index..).take_while(|i| union.contains(i)).last().unwrap()
+                );
                 prop_assert_eq!(both.run_end(index), end);
             }
             // The output must pass API validation.
-            prop_assert!(both.format().is_empty() || piecework_api::validation::indexes::parse(&both.format(), 60).is_ok());
+            prop_assert!(
+                both.format().is_empty() || piecework_api::validation::indexes::parse(
+                    &both.format(),
+                    60
+                ).is_ok()
+            );
         }
     }
 }

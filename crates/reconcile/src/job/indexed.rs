@@ -1,16 +1,18 @@
 //! Tracks and assigns the completion indexes of Indexed Jobs (spec/jobs.md 4.9.1).
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::{
+    batch::v1::{Job, JobSpec, JobStatus},
+    core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
+};
+
 use super::{
     index_set::IndexSet,
     per_index,
     pod_summary::{PodSummary, State},
     pods, template,
 };
-use k8s_openapi::api::{
-    batch::v1::{Job, JobSpec, JobStatus},
-    core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
-};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Annotation and label that carry a Pod's index.
 pub const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
@@ -49,9 +51,15 @@ impl Progress {
     /// Indexed.
     pub fn from_status(spec: &JobSpec, status: &JobStatus) -> Option<Self> {
         let limit = limit(spec)?;
-        let read = |text: &Option<String>| IndexSet::parse(text.as_deref().unwrap_or_default(), limit);
+        let read =
+            |text: &Option<String>| IndexSet::parse(text.as_deref().unwrap_or_default(), limit);
         let completed = read(&status.completed_indexes);
-        Some(Progress { limit, completed, failed: read(&status.failed_indexes), per_index: spec.backoff_limit_per_index.is_some() })
+        Some(Progress {
+            limit,
+            completed,
+            failed: read(&status.failed_indexes),
+            per_index: spec.backoff_limit_per_index.is_some(),
+        })
     }
 
     /// Returns the progress including the uncounted Pods.
@@ -59,13 +67,29 @@ impl Progress {
     /// A failed index stays failed even if a Pod succeeds later. An index that succeeds and fails
     /// in the same sync is completed. `ending` means that the Job's outcome was already decided, so
     /// Pods being deleted do not fail their indexes.
-    pub fn with_pods(&self, spec: &JobSpec, uncounted: &[PodSummary<'_>], uncounted_failed: &[String], ending: bool) -> Self {
+    pub fn with_pods(
+        &self,
+        spec: &JobSpec,
+        uncounted: &[PodSummary<'_>],
+        uncounted_failed: &[String],
+        ending: bool,
+    ) -> Self {
         let recorded_failed: BTreeSet<&str> = uncounted_failed.iter().map(String::as_str).collect();
-        let succeeded = uncounted.iter().filter(|member| member.state == State::Succeeded && !recorded_failed.contains(member.uid));
-        let completed = self.completed.with(succeeded.filter_map(|member| member.index).filter(|index| !self.failed.contains(*index)));
-        let failures = uncounted.iter().filter(|member| member.failed && !(ending && pods::is_deleting(member.pod)));
+        let succeeded = uncounted.iter().filter(|member| {
+            member.state == State::Succeeded && !recorded_failed.contains(member.uid)
+        });
+        let completed = self.completed.with(
+            succeeded
+                .filter_map(|member| member.index)
+                .filter(|index| !self.failed.contains(*index)),
+        );
+        let failures = uncounted
+            .iter()
+            .filter(|member| member.failed && !(ending && pods::is_deleting(member.pod)));
         let exhausted = failures.filter(|member| per_index::fails_index(spec, member.pod));
-        let failed = self.failed.with(exhausted.filter_map(|member| member.index).filter(|index| !completed.contains(*index)));
+        let failed = self.failed.with(
+            exhausted.filter_map(|member| member.index).filter(|index| !completed.contains(*index)),
+        );
         Progress { completed, failed, ..self.clone() }
     }
 
@@ -76,7 +100,9 @@ impl Progress {
 
     /// Counts the unfinished indexes in `indexes`.
     pub fn count_unfinished(&self, indexes: &IndexSet) -> i64 {
-        indexes.len() - indexes.intersection_len(&self.completed) - indexes.intersection_len(&self.failed)
+        indexes.len()
+            - indexes.intersection_len(&self.completed)
+            - indexes.intersection_len(&self.failed)
     }
 
     /// Returns up to `count` of the lowest unfinished indexes that are not in `busy`.
@@ -85,7 +111,10 @@ impl Progress {
         let mut index = 0;
         while index < self.limit && found.len() < count {
             // Skip whole ranges, so the cost depends on the number of ranges rather than indexes.
-            match [&self.completed, &self.failed, busy].into_iter().find_map(|taken| taken.run_end(index)) {
+            match [&self.completed, &self.failed, busy]
+                .into_iter()
+                .find_map(|taken| taken.run_end(index))
+            {
                 Some(end) => index = end,
                 None => found.push(index),
             }
@@ -115,10 +144,17 @@ pub fn indexes<'a>(members: impl IntoIterator<Item = &'a PodSummary<'a>>) -> Ind
 ///
 /// A Pod is surplus if its index is missing, invalid or finished, or if a later Pod has the same
 /// index.
-pub fn partition_surplus<'a>(order: Vec<PodSummary<'a>>, progress: &Progress) -> (Vec<PodSummary<'a>>, Vec<PodSummary<'a>>) {
-    let unfinished_index = |member: &PodSummary<'a>| member.index.filter(|index| progress.is_unfinished(*index));
-    let kept_by_index: BTreeMap<i32, &str> = order.iter().filter_map(|member| Some((unfinished_index(member)?, member.uid))).collect();
-    order.into_iter().partition(|member| unfinished_index(member).is_none_or(|index| kept_by_index.get(&index) != Some(&member.uid)))
+pub fn partition_surplus<'a>(
+    order: Vec<PodSummary<'a>>,
+    progress: &Progress,
+) -> (Vec<PodSummary<'a>>, Vec<PodSummary<'a>>) {
+    let unfinished_index =
+        |member: &PodSummary<'a>| member.index.filter(|index| progress.is_unfinished(*index));
+    let kept_by_index: BTreeMap<i32, &str> =
+        order.iter().filter_map(|member| Some((unfinished_index(member)?, member.uid))).collect();
+    order.into_iter().partition(|member| {
+        unfinished_index(member).is_none_or(|index| kept_by_index.get(&index) != Some(&member.uid))
+    })
 }
 
 /// Builds the Pod for one index.
@@ -131,7 +167,10 @@ pub fn build_pod(job: &Job, index: i32) -> Option<Pod> {
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX.into(), text);
     let spec = pod.spec.as_mut()?;
     spec.hostname = Some(format!("{name}-{index}"));
-    spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(add_index_env_var);
+    spec.containers
+        .iter_mut()
+        .chain(spec.init_containers.iter_mut().flatten())
+        .for_each(add_index_env_var);
     Some(pod)
 }
 
@@ -140,9 +179,16 @@ fn add_index_env_var(container: &mut Container) {
     if variables.iter().any(|variable| variable.name == INDEX_VARIABLE) {
         return;
     }
-    let label = ObjectFieldSelector { field_path: format!("metadata.labels['{COMPLETION_INDEX}']"), ..ObjectFieldSelector::default() };
+    let label = ObjectFieldSelector {
+        field_path: format!("metadata.labels['{COMPLETION_INDEX}']"),
+        ..ObjectFieldSelector::default()
+    };
     let source = EnvVarSource { field_ref: Some(label), ..EnvVarSource::default() };
-    variables.push(EnvVar { name: INDEX_VARIABLE.into(), value_from: Some(source), ..EnvVar::default() });
+    variables.push(EnvVar {
+        name: INDEX_VARIABLE.into(),
+        value_from: Some(source),
+        ..EnvVar::default()
+    });
 }
 
 #[cfg(test)]
@@ -152,7 +198,12 @@ mod tests {
     use crate::job::{memory::TrackedState, test_cluster::TestCluster};
 
     fn progress(limit: i32, completed: &str, failed: &str) -> Progress {
-        Progress { limit, completed: IndexSet::parse(completed, limit), failed: IndexSet::parse(failed, limit), per_index: true }
+        Progress {
+            limit,
+            completed: IndexSet::parse(completed, limit),
+            failed: IndexSet::parse(failed, limit),
+            per_index: true,
+        }
     }
 
     fn with_index(uid: usize, text: &str) -> Pod {
@@ -176,35 +227,61 @@ mod tests {
             (5, "", "", &[], 0, &[]),
         ];
         for (limit, completed, failed, busy, count, expected) in rows {
-            let found = progress(limit, completed, failed).pending(&IndexSet::default().with(busy.iter().copied()), count);
+            let found = progress(limit, completed, failed)
+                .pending(&IndexSet::default().with(busy.iter().copied()), count);
             assert_eq!(found, expected, "{limit} {completed} {failed}");
         }
     }
 
     #[test]
     fn invalid_duplicate_and_finished_indexes_are_surplus() {
-        let pods: Vec<Pod> = ["0", "1", "0", "x", "7", "-1", "", "2"].iter().enumerate().map(|(uid, text)| with_index(uid, text)).collect();
-        let spec = JobSpec { completion_mode: Some("Indexed".into()), completions: Some(3), ..JobSpec::default() };
+        let pods: Vec<Pod> = ["0", "1", "0", "x", "7", "-1", "", "2"]
+            .iter()
+            .enumerate()
+            .map(|(uid, text)| with_index(uid, text))
+            .collect();
+        let spec = JobSpec {
+            completion_mode: Some("Indexed".into()),
+            completions: Some(3),
+            ..JobSpec::default()
+        };
         let state = TrackedState::default();
         let annotations = |members: Vec<PodSummary<'_>>| -> Vec<String> {
-            members.iter().map(|member| member.pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX].clone()).collect()
+            members
+                .iter()
+                .map(|member| {
+                    member.pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX].clone()
+                })
+                .collect()
         };
         // (completed, failed, surplus, kept)
-        let rows = [("", "", "0 x 7 -1 ", "1 0 2"), ("0", "", "0 0 x 7 -1 ", "1 2"), ("0", "2", "0 0 x 7 -1  2", "1")];
+        let rows = [
+            ("", "", "0 x 7 -1 ", "1 0 2"),
+            ("0", "", "0 0 x 7 -1 ", "1 2"),
+            ("0", "2", "0 0 x 7 -1  2", "1"),
+        ];
         for (completed, failed, expected_surplus, expected_kept) in rows {
-            let members = pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
+            let members =
+                pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
             let (surplus, kept) = partition_surplus(members, &progress(3, completed, failed));
-            assert_eq!((annotations(surplus).join(" ").as_str(), annotations(kept).join(" ").as_str()), (expected_surplus, expected_kept), "{completed} {failed}");
+            assert_eq!(
+                (annotations(surplus).join(" ").as_str(), annotations(kept).join(" ").as_str()),
+                (expected_surplus, expected_kept),
+                "{completed} {failed}"
+            );
         }
     }
 
     #[test]
     fn pod_exposes_its_index() {
-        let user_variable = EnvVar { name: INDEX_VARIABLE.into(), value: Some("mine".into()), ..EnvVar::default() };
+        let user_variable =
+            EnvVar { name: INDEX_VARIABLE.into(), value: Some("mine".into()), ..EnvVar::default() };
         let cluster = TestCluster::with_job(|spec| {
-            let container = |name: &str, env| Container { name: name.into(), env, ..Container::default() };
+            let container =
+                |name: &str, env| Container { name: name.into(), env, ..Container::default() };
             let pod = spec.template.spec.as_mut().unwrap();
-            pod.containers = vec![container("a", None), container("b", Some(vec![user_variable.clone()]))];
+            pod.containers =
+                vec![container("a", None), container("b", Some(vec![user_variable.clone()]))];
             pod.init_containers = Some(vec![container("c", None)]);
             pod.hostname = Some("other".into());
         });
@@ -218,7 +295,8 @@ mod tests {
         for container in [&spec.containers[0], &spec.init_containers.unwrap()[0]] {
             let variable = &container.env.as_ref().unwrap()[0];
             assert_eq!(variable.name, "JOB_COMPLETION_INDEX");
-            let path = &variable.value_from.as_ref().unwrap().field_ref.as_ref().unwrap().field_path;
+            let path =
+                &variable.value_from.as_ref().unwrap().field_ref.as_ref().unwrap().field_path;
             assert_eq!(path, "metadata.labels['batch.kubernetes.io/job-completion-index']");
         }
     }

@@ -2,13 +2,17 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{index_audit::index_of, test_cluster::TestCluster, *};
-use crate::ownership;
-use crate::ownership::TRACKING_FINALIZER;
 use k8s_openapi::api::batch::v1::JobSpec;
 use serde_json::json;
 
-fn indexed_job(completions: i32, parallelism: i32, change: impl FnOnce(&mut JobSpec)) -> TestCluster {
+use super::{index_audit::index_of, test_cluster::TestCluster, *};
+use crate::{ownership, ownership::TRACKING_FINALIZER};
+
+fn indexed_job(
+    completions: i32,
+    parallelism: i32,
+    change: impl FnOnce(&mut JobSpec),
+) -> TestCluster {
     TestCluster::with_job(|spec| {
         spec.completion_mode = Some("Indexed".into());
         spec.completions = Some(completions);
@@ -44,7 +48,8 @@ fn run(cluster: &mut TestCluster, code: impl Fn(i32) -> i32) {
 }
 
 fn annotations(cluster: &TestCluster, index: i32, name: &str) -> Vec<Option<String>> {
-    let mut pods: Vec<&Pod> = cluster.pods.values().filter(|pod| index_of(pod) == Some(index)).collect();
+    let mut pods: Vec<&Pod> =
+        cluster.pods.values().filter(|pod| index_of(pod) == Some(index)).collect();
     pods.sort_by_key(|pod| (pods::creation_time(pod), pod.metadata.uid.clone()));
     pods.iter().map(|pod| pod.metadata.annotations.as_ref().unwrap().get(name).cloned()).collect()
 }
@@ -53,15 +58,25 @@ fn annotations(cluster: &TestCluster, index: i32, name: &str) -> Vec<Option<Stri
 fn lowest_indexes_first_and_each_once() {
     let mut cluster = indexed_job(5, 2, |_| {});
     cluster.settle();
-    let active: Vec<_> = cluster.active().iter().map(|uid| index_of(&cluster.pods[uid]).unwrap()).collect();
+    let active: Vec<_> =
+        cluster.active().iter().map(|uid| index_of(&cluster.pods[uid]).unwrap()).collect();
     assert_eq!(active, [0, 1]);
     let uid = cluster.active_with_index(1).pop().unwrap();
     cluster.finish_pod(&uid, 0);
     cluster.settle();
-    assert_eq!((index_lists(&cluster), cluster.active_with_index(2).len()), (("1".into(), None), 1));
+    assert_eq!(
+        (index_lists(&cluster), cluster.active_with_index(2).len()),
+        (("1".into(), None), 1)
+    );
     run(&mut cluster, |_| 0);
-    assert_eq!((cluster.counts(), index_lists(&cluster), cluster.created.len()), ((5, 0, 0, 0), ("0-4".into(), None), 5));
-    assert_eq!(cluster.conditions(), ["SuccessCriteriaMet/CompletionsReached", "Complete/CompletionsReached"]);
+    assert_eq!(
+        (cluster.counts(), index_lists(&cluster), cluster.created.len()),
+        ((5, 0, 0, 0), ("0-4".into(), None), 5)
+    );
+    assert_eq!(
+        cluster.conditions(),
+        ["SuccessCriteriaMet/CompletionsReached", "Complete/CompletionsReached"]
+    );
 }
 
 #[test]
@@ -109,7 +124,11 @@ fn pod_of_completed_index_does_not_block_retry() {
     assert!(pods::is_deleting(&cluster.pods[&copy]));
     cluster.now = retry;
     cluster.settle();
-    assert_eq!((cluster.active_with_index(1).len(), cluster.counts()), (1, (1, 1, 1, 1)), "the copy is not counted");
+    assert_eq!(
+        (cluster.active_with_index(1).len(), cluster.counts()),
+        (1, (1, 1, 1, 1)),
+        "the copy is not counted"
+    );
 }
 
 #[test]
@@ -133,7 +152,14 @@ fn counts_many_indexes_in_batches() {
     cluster.observe_all();
     let plan = cluster.plan();
     cluster.apply(&plan, usize::MAX);
-    assert_eq!((cluster.counts().0, index_lists(&cluster).0.as_str(), conditions::is_finished(&cluster.job)), (500, "0-499", false));
+    assert_eq!(
+        (
+            cluster.counts().0,
+            index_lists(&cluster).0.as_str(),
+            conditions::is_finished(&cluster.job)
+        ),
+        (500, "0-499", false)
+    );
     assert!(plan.requeue_at.is_some_and(|at| at <= cluster.now));
     cluster.settle();
     assert_eq!((cluster.counts(), index_lists(&cluster).0.as_str()), ((700, 0, 0, 0), "0-699"));
@@ -151,15 +177,27 @@ fn retries_are_tracked_per_index() {
     assert_eq!(index_lists(&cluster), ("1,2,4,5".into(), Some("0,3".into())));
     assert_eq!(cluster.counts(), (4, 6, 0, 0));
     assert_eq!(cluster.conditions(), ["FailureTarget/FailedIndexes", "Failed/FailedIndexes"]);
-    assert_eq!(annotations(&cluster, 0, per_index::FAILURE_COUNT), ["0", "1", "2"].map(|count| Some(count.to_owned())));
-    assert!(cluster.pods.values().all(|pod| !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)));
+    assert_eq!(
+        annotations(&cluster, 0, per_index::FAILURE_COUNT),
+        ["0", "1", "2"].map(|count| Some(count.to_owned()))
+    );
+    assert!(
+        cluster
+            .pods
+            .values()
+            .all(|pod| !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER))
+    );
 }
 
 /// Back-off is per index, even with a parallelism of one (4.9.2).
 #[test]
 fn index_in_backoff_does_not_block_others() {
-    let mut cluster = indexed_job(3, 1, |spec| (spec.backoff_limit, spec.backoff_limit_per_index) = (None, Some(1)));
-    let active = |cluster: &TestCluster| -> Vec<i32> { cluster.active().iter().filter_map(|uid| index_of(&cluster.pods[uid])).collect() };
+    let mut cluster = indexed_job(3, 1, |spec| {
+        (spec.backoff_limit, spec.backoff_limit_per_index) = (None, Some(1))
+    });
+    let active = |cluster: &TestCluster| -> Vec<i32> {
+        cluster.active().iter().filter_map(|uid| index_of(&cluster.pods[uid])).collect()
+    };
     cluster.settle();
     cluster.finish_all_pods(1);
     cluster.settle();
@@ -171,8 +209,14 @@ fn index_in_backoff_does_not_block_others() {
     cluster.settle();
     assert_eq!(active(&cluster), [0], "the lowest comes first");
     run(&mut cluster, |_| 0);
-    assert_eq!((cluster.counts(), index_lists(&cluster)), ((3, 1, 0, 0), ("0-2".into(), Some(String::new()))));
-    assert_eq!(annotations(&cluster, 0, per_index::FAILURE_COUNT), ["0", "1"].map(|count| Some(count.to_owned())));
+    assert_eq!(
+        (cluster.counts(), index_lists(&cluster)),
+        ((3, 1, 0, 0), ("0-2".into(), Some(String::new())))
+    );
+    assert_eq!(
+        annotations(&cluster, 0, per_index::FAILURE_COUNT),
+        ["0", "1"].map(|count| Some(count.to_owned()))
+    );
 }
 
 /// Worked case 6.
@@ -183,7 +227,10 @@ fn exceeding_max_failed_indexes_fails_job() {
         spec.max_failed_indexes = Some(1);
     });
     run(&mut cluster, |_| 1);
-    assert_eq!((cluster.created.len(), index_lists(&cluster), cluster.counts()), (2, (String::new(), Some("0,1".into())), (0, 2, 0, 0)));
+    assert_eq!(
+        (cluster.created.len(), index_lists(&cluster), cluster.counts()),
+        (2, (String::new(), Some("0,1".into())), (0, 2, 0, 0))
+    );
     assert_eq!(cluster.conditions()[1], "Failed/MaxFailedIndexesExceeded");
 }
 
@@ -192,11 +239,16 @@ fn exceeding_max_failed_indexes_fails_job() {
 fn an_exit_code_fails_the_index() {
     let mut cluster = indexed_job(3, 3, |spec| {
         spec.backoff_limit_per_index = Some(4);
-        let rule = json!({"rules": [{"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [42]}}]});
+        let rule = json!({
+            "rules": [{"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [42]}}],
+        });
         spec.pod_failure_policy = serde_json::from_value(rule).ok();
     });
     run(&mut cluster, |index| if index == 1 { 42 } else { 0 });
-    assert_eq!((cluster.created.len(), index_lists(&cluster), cluster.counts()), (3, ("0,2".into(), Some("1".into())), (2, 1, 0, 0)));
+    assert_eq!(
+        (cluster.created.len(), index_lists(&cluster), cluster.counts()),
+        (3, ("0,2".into(), Some("1".into())), (2, 1, 0, 0))
+    );
     assert_eq!(cluster.conditions()[1], "Failed/FailedIndexes");
 }
 
@@ -204,7 +256,9 @@ fn an_exit_code_fails_the_index() {
 fn counted_and_ignored_failures_survive_restart() {
     let mut cluster = indexed_job(1, 1, |spec| {
         spec.backoff_limit_per_index = Some(1);
-        let rule = json!({"rules": [{"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}]});
+        let rule = json!({
+            "rules": [{"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}],
+        });
         spec.pod_failure_policy = serde_json::from_value(rule).ok();
     });
     // (exit code, seconds until the retry). A second counted failure would exceed the limit.
@@ -215,12 +269,18 @@ fn counted_and_ignored_failures_survive_restart() {
         cluster.crash();
         let wait = cluster.settle().unwrap();
         assert_eq!(wait.duration_since(cluster.now).as_secs(), delay);
-        assert!(ownership::has_finalizer(&cluster.pods[&uid].metadata, TRACKING_FINALIZER), "the finalizer must stay until the replacement exists");
+        assert!(
+            ownership::has_finalizer(&cluster.pods[&uid].metadata, TRACKING_FINALIZER),
+            "the finalizer must stay until the replacement exists"
+        );
         cluster.now = wait;
         cluster.settle();
         assert!(!ownership::has_finalizer(&cluster.pods[&uid].metadata, TRACKING_FINALIZER));
     }
-    assert_eq!(annotations(&cluster, 0, per_index::FAILURE_COUNT), ["0", "0", "1", "1"].map(|count| Some(count.to_owned())));
+    assert_eq!(
+        annotations(&cluster, 0, per_index::FAILURE_COUNT),
+        ["0", "0", "1", "1"].map(|count| Some(count.to_owned()))
+    );
     let ignored = [None, Some("1"), Some("1"), Some("2")].map(|count| count.map(str::to_owned));
     assert_eq!(annotations(&cluster, 0, per_index::IGNORED_FAILURE_COUNT), ignored);
     assert_eq!(cluster.counts(), (0, 1, 1, 0));
@@ -246,11 +306,20 @@ fn success_policy_completes_job() {
         cluster.settle();
     }
     let status = cluster.status();
-    assert_eq!(status.conditions.as_ref().unwrap()[0].message.as_deref(), Some("Matched rules at index 0"));
-    assert_eq!((cluster.conditions(), cluster.counts()), (vec!["SuccessCriteriaMet/SuccessPolicy".to_owned()], (3, 0, 0, 3)));
+    assert_eq!(
+        status.conditions.as_ref().unwrap()[0].message.as_deref(),
+        Some("Matched rules at index 0")
+    );
+    assert_eq!(
+        (cluster.conditions(), cluster.counts()),
+        (vec!["SuccessCriteriaMet/SuccessPolicy".to_owned()], (3, 0, 0, 3))
+    );
     cluster.finish_all_pods(143);
     cluster.settle();
-    assert_eq!((cluster.conditions()[1].as_str(), cluster.counts()), ("Complete/SuccessPolicy", (3, 0, 0, 0)));
+    assert_eq!(
+        (cluster.conditions()[1].as_str(), cluster.counts()),
+        ("Complete/SuccessPolicy", (3, 0, 0, 0))
+    );
     assert_eq!(index_lists(&cluster).0, "0,2,4");
     assert!(cluster.status().completion_time.is_some());
 }
@@ -259,7 +328,8 @@ fn success_policy_completes_job() {
 fn a_crash_after_any_stage_does_not_undo_the_success_policy() {
     for applied_stages in 0..4 {
         let mut cluster = indexed_job(3, 3, |spec| {
-            spec.success_policy = serde_json::from_value(json!({"rules": [{"succeededCount": 1}]})).ok();
+            spec.success_policy =
+                serde_json::from_value(json!({"rules": [{"succeededCount": 1}]})).ok();
         });
         cluster.settle();
         for uid in cluster.active() {
@@ -274,7 +344,11 @@ fn a_crash_after_any_stage_does_not_undo_the_success_policy() {
         cluster.settle();
         cluster.finish_all_pods(143);
         cluster.settle();
-        assert_eq!((cluster.counts(), cluster.conditions()[1].as_str()), ((1, 0, 0, 0), "Complete/SuccessPolicy"), "crash after {applied_stages} stages");
+        assert_eq!(
+            (cluster.counts(), cluster.conditions()[1].as_str()),
+            ((1, 0, 0, 0), "Complete/SuccessPolicy"),
+            "crash after {applied_stages} stages"
+        );
     }
 }
 
@@ -282,10 +356,12 @@ fn a_crash_after_any_stage_does_not_undo_the_success_policy() {
 fn failure_takes_precedence_over_success_policy() {
     let mut cluster = indexed_job(3, 3, |spec| {
         spec.backoff_limit = Some(0);
-        spec.success_policy = serde_json::from_value(json!({"rules": [{"succeededCount": 1}]})).ok();
+        spec.success_policy =
+            serde_json::from_value(json!({"rules": [{"succeededCount": 1}]})).ok();
     });
     cluster.settle();
-    let (one, other) = (cluster.active_with_index(0).pop().unwrap(), cluster.active_with_index(1).pop().unwrap());
+    let (one, other) =
+        (cluster.active_with_index(0).pop().unwrap(), cluster.active_with_index(1).pop().unwrap());
     cluster.finish_pod(&one, 0);
     cluster.finish_pod(&other, 1);
     cluster.settle();
@@ -308,11 +384,20 @@ fn index_reruns_after_scaling_down_and_up() {
         cluster.settle();
     };
     resize(&mut cluster, 3);
-    assert_eq!((index_lists(&cluster).0.as_str(), cluster.counts(), cluster.active_with_index(3).len()), ("0", (1, 0, 2, 0), 0));
+    assert_eq!(
+        (index_lists(&cluster).0.as_str(), cluster.counts(), cluster.active_with_index(3).len()),
+        ("0", (1, 0, 2, 0), 0)
+    );
     resize(&mut cluster, 5);
-    assert_eq!((cluster.counts(), cluster.active_with_index(3).len(), cluster.active_with_index(4).len()), ((1, 0, 4, 0), 1, 1));
+    assert_eq!(
+        (cluster.counts(), cluster.active_with_index(3).len(), cluster.active_with_index(4).len()),
+        ((1, 0, 4, 0), 1, 1)
+    );
     resize(&mut cluster, 1);
-    assert_eq!((cluster.conditions()[1].as_str(), cluster.counts()), ("Complete/CompletionsReached", (1, 0, 0, 0)));
+    assert_eq!(
+        (cluster.conditions()[1].as_str(), cluster.counts()),
+        ("Complete/CompletionsReached", (1, 0, 0, 0))
+    );
 }
 
 /// Successes dropped by lowering `completions` are not reported as excess.
@@ -327,23 +412,33 @@ fn scales_down_below_succeeded_count() {
     cluster.settle();
     cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(1), Some(1)));
     cluster.settle();
-    assert_eq!((cluster.counts(), cluster.event_reasons), ((1, 0, 0, 0), vec!["Completed".to_owned()]));
+    assert_eq!(
+        (cluster.counts(), cluster.event_reasons),
+        ((1, 0, 0, 0), vec!["Completed".to_owned()])
+    );
 }
 
 #[test]
 fn indexes_survive_suspension() {
     let mut cluster = indexed_job(4, 2, |spec| spec.backoff_limit_per_index = Some(0));
     cluster.settle();
-    let (done, failed) = (cluster.active_with_index(0).pop().unwrap(), cluster.active_with_index(1).pop().unwrap());
+    let (done, failed) =
+        (cluster.active_with_index(0).pop().unwrap(), cluster.active_with_index(1).pop().unwrap());
     cluster.finish_pod(&done, 0);
     cluster.finish_pod(&failed, 1);
     cluster.settle();
     cluster.change_spec(|spec| spec.suspend = Some(true));
     cluster.settle();
-    assert_eq!((index_lists(&cluster), cluster.counts()), (("0".into(), Some("1".into())), (1, 1, 0, 0)));
+    assert_eq!(
+        (index_lists(&cluster), cluster.counts()),
+        (("0".into(), Some("1".into())), (1, 1, 0, 0))
+    );
     cluster.change_spec(|spec| spec.suspend = Some(false));
     run(&mut cluster, |_| 0);
-    assert_eq!((index_lists(&cluster), cluster.created.len()), (("0,2,3".into(), Some("1".into())), 6));
+    assert_eq!(
+        (index_lists(&cluster), cluster.created.len()),
+        (("0,2,3".into(), Some("1".into())), 6)
+    );
 }
 
 #[test]
@@ -356,7 +451,10 @@ fn scaling_down_resets_retries_of_failed_index() {
         cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(size), Some(size)));
         cluster.settle();
     }
-    assert_eq!(annotations(&cluster, 1, per_index::FAILURE_COUNT), [Some("0".into()), Some("0".into())]);
+    assert_eq!(
+        annotations(&cluster, 1, per_index::FAILURE_COUNT),
+        [Some("0".into()), Some("0".into())]
+    );
 }
 
 #[test]
@@ -374,5 +472,8 @@ fn scaling_down_resets_retries_of_completed_index() {
         cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(size), Some(size)));
         cluster.settle();
     }
-    assert_eq!(annotations(&cluster, 1, per_index::FAILURE_COUNT), ["0", "1", "0"].map(|count| Some(count.to_owned())));
+    assert_eq!(
+        annotations(&cluster, 1, per_index::FAILURE_COUNT),
+        ["0", "1", "0"].map(|count| Some(count.to_owned()))
+    );
 }

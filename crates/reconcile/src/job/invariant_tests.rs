@@ -5,13 +5,17 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{test_cluster::TestCluster, *};
-use crate::ownership;
-use k8s_openapi::api::batch::v1::{SuccessPolicy, SuccessPolicyRule};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use std::collections::BTreeSet;
+
+use k8s_openapi::{
+    api::batch::v1::{SuccessPolicy, SuccessPolicyRule},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 use proptest::prelude::*;
 use serde_json::json;
-use std::collections::BTreeSet;
+
+use super::{test_cluster::TestCluster, *};
+use crate::ownership;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -37,10 +41,15 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => (0usize..8).prop_map(|stages| Step::Sync(if stages > 4 { usize::MAX } else { stages })),
+        8 => (0usize..8).prop_map(
+            |stages| Step::Sync(if stages > 4 { usize::MAX } else { stages })
+        ),
         6 => (0usize..3, 0usize..6).prop_map(|(job, pods)| Step::Observe { job, pods }),
         2 => (0usize..8).prop_map(Step::Start),
-        6 => (0usize..8, prop::sample::select(&[0, 0, 0, 0, 1, 1, 1, 7, 7, 42, 9][..])).prop_map(|(pod, code)| Step::End(pod, code)),
+        6 => (
+            0usize..8,
+            prop::sample::select(&[0, 0, 0, 0, 1, 1, 1, 7, 7, 42, 9][..])
+        ).prop_map(|(pod, code)| Step::End(pod, code)),
         1 => (0usize..8).prop_map(Step::Delete),
         3 => (0i64..60).prop_map(Step::Advance),
         1 => Just(Step::Crash),
@@ -75,10 +84,16 @@ struct Indexed {
 }
 
 fn config() -> impl Strategy<Value = JobConfig> {
-    let numbers = (prop::option::of(0i32..7), 0i32..6, 0i32..5, prop::option::weighted(0.2, 0i64..200));
-    let switches = (any::<bool>(), prop::bool::weighted(0.1), prop::bool::weighted(0.3), any::<bool>());
+    let numbers =
+        (prop::option::of(0i32..7), 0i32..6, 0i32..5, prop::option::weighted(0.2, 0i64..200));
+    let switches =
+        (any::<bool>(), prop::bool::weighted(0.1), prop::bool::weighted(0.3), any::<bool>());
     (numbers, switches, prop::option::of(indexed())).prop_map(
-        |((completions, parallelism, backoff_limit, deadline), (only_terminal, suspended, failure_policy, coalesces), indexed)| JobConfig {
+        |(
+            (completions, parallelism, backoff_limit, deadline),
+            (only_terminal, suspended, failure_policy, coalesces),
+            indexed,
+        )| JobConfig {
             completions: if indexed.is_some() { completions.or(Some(5)) } else { completions },
             parallelism,
             backoff_limit,
@@ -93,10 +108,16 @@ fn config() -> impl Strategy<Value = JobConfig> {
 }
 
 fn indexed() -> impl Strategy<Value = Indexed> {
-    let rule = (prop::option::of(prop::sample::select(&["", "1", "0,2", "1-3"][..])), prop::option::of(0i32..4));
-    (prop::option::of(0i32..3), prop::option::of(0i32..4), prop::option::weighted(0.3, rule)).prop_map(
-        |(per_index, max_failed, success)| Indexed { per_index, max_failed: max_failed.filter(|_| per_index.is_some()), success },
-    )
+    let rule = (
+        prop::option::of(prop::sample::select(&["", "1", "0,2", "1-3"][..])),
+        prop::option::of(0i32..4),
+    );
+    (prop::option::of(0i32..3), prop::option::of(0i32..4), prop::option::weighted(0.3, rule))
+        .prop_map(|(per_index, max_failed, success)| Indexed {
+            per_index,
+            max_failed: max_failed.filter(|_| per_index.is_some()),
+            success,
+        })
 }
 
 fn cluster(config: &JobConfig) -> TestCluster {
@@ -106,13 +127,24 @@ fn cluster(config: &JobConfig) -> TestCluster {
         spec.backoff_limit = Some(config.backoff_limit);
         spec.active_deadline_seconds = config.deadline;
         spec.suspend = Some(config.suspended);
-        spec.pod_replacement_policy = Some(if config.only_terminal { "Failed" } else { "TerminatingOrFailed" }.into());
+        spec.pod_replacement_policy =
+            Some(if config.only_terminal { "Failed" } else { "TerminatingOrFailed" }.into());
         let per_index = config.indexed.as_ref().and_then(|indexed| indexed.per_index);
         if config.failure_policy {
-            let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
-            let disrupted = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
+            let rule = |action: &str, code: i32| {
+                json!({
+                    "action": action,
+                    "onExitCodes": {"operator": "In", "values": [code]},
+                })
+            };
+            let disrupted = json!({
+                "action": "Ignore",
+                "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}],
+            });
             let fatal = if per_index.is_some() { "FailIndex" } else { "Count" };
-            let rules = json!({"rules": [disrupted, rule("Ignore", 7), rule(fatal, 42), rule("FailJob", 9)]});
+            let rules = json!({
+                "rules": [disrupted, rule("Ignore", 7), rule(fatal, 42), rule("FailJob", 9)],
+            });
             spec.pod_failure_policy = serde_json::from_value(rules).unwrap();
         }
         if let Some(indexed) = &config.indexed {
@@ -123,7 +155,10 @@ fn cluster(config: &JobConfig) -> TestCluster {
                 spec.backoff_limit = Some(i32::MAX);
             }
             if let Some((indexes, count)) = indexed.success {
-                let rule = SuccessPolicyRule { succeeded_indexes: indexes.map(str::to_owned), succeeded_count: count };
+                let rule = SuccessPolicyRule {
+                    succeeded_indexes: indexes.map(str::to_owned),
+                    succeeded_count: count,
+                };
                 spec.success_policy = Some(SuccessPolicy { rules: vec![rule] });
             }
         }
@@ -148,7 +183,9 @@ fn apply_step(cluster: &mut TestCluster, step: &Step) {
         Step::Crash => cluster.crash(),
         Step::Resize(size) => {
             if cluster.is_indexed() {
-                cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(*size), Some(*size)));
+                cluster.change_spec(|spec| {
+                    (spec.completions, spec.parallelism) = (Some(*size), Some(*size))
+                });
             }
         }
         Step::Suspend(suspend) => cluster.change_spec(|spec| spec.suspend = Some(*suspend)),
@@ -157,7 +194,9 @@ fn apply_step(cluster: &mut TestCluster, step: &Step) {
                 cluster.disrupt(&uid);
             }
         }
-        Step::Parallelism(parallelism) => cluster.change_spec(|spec| spec.parallelism = Some(*parallelism)),
+        Step::Parallelism(parallelism) => {
+            cluster.change_spec(|spec| spec.parallelism = Some(*parallelism))
+        }
         Step::DeleteJob => {
             // Keep this rare, because a terminating Job masks most other behaviour.
             if cluster.created.len() > 6 && cluster.job.metadata.deletion_timestamp.is_none() {
@@ -194,7 +233,9 @@ fn run_to_completion(cluster: &mut TestCluster) {
     }
     for _ in 0..50 {
         let wait = cluster.settle();
-        if conditions::is_finished(&cluster.job) || cluster.job.metadata.deletion_timestamp.is_some() {
+        if conditions::is_finished(&cluster.job)
+            || cluster.job.metadata.deletion_timestamp.is_some()
+        {
             break;
         }
         if let Some(at) = wait {
@@ -212,25 +253,39 @@ proptest! {
     /// Invariants hold despite stale caches, partial plans and crashes, and the Job eventually
     /// settles.
     #[test]
-    fn every_history_settles_with_exact_counts(shape in config(), steps in prop::collection::vec(step(), 0..80)) {
+    fn every_history_settles_with_exact_counts(
+        shape in config(),
+        steps in prop::collection::vec(step(), 0..80)
+    ) {
         let mut world = cluster(&shape);
         for step in &steps {
             apply_step(&mut world, step);
         }
         run_to_completion(&mut world);
         let deleting = world.job.metadata.deletion_timestamp.is_some();
-        prop_assert!(deleting || conditions::is_finished(&world.job), "{:?} {:?}", world.status(), world.plan());
-        let uncounted: Vec<&String> = world.terminated.iter().filter(|(uid, pod)| !world.is_accounted_for(uid, pod)).map(|(uid, _)| uid).collect();
+        prop_assert!(
+            deleting || conditions::is_finished(&world.job),
+            "{:?} {:?}",
+            world.status(),
+            world.plan()
+        );
+        let uncounted: Vec<&String> = world.terminated.iter().filter(
+            |(uid, pod)| !world.is_accounted_for(uid, pod)
+        ).map(|(uid, _)| uid).collect();
         prop_assert!(uncounted.is_empty(), "terminated Pods were never counted: {uncounted:?}");
         for pod in world.pods.values() {
-            prop_assert!(!ownership::has_finalizer(&pod.metadata, crate::ownership::TRACKING_FINALIZER));
+            prop_assert!(
+                !ownership::has_finalizer(&pod.metadata, crate::ownership::TRACKING_FINALIZER)
+            );
         }
         if let Some(complete) = conditions::find_true(&world.status(), conditions::COMPLETE) {
             let early = complete.reason.as_deref() == Some("SuccessPolicy");
             let required = if shape.completions.is_some() { world.min_completions } else { 1 };
             prop_assert!(early || deleting || world.counts().0 >= required);
             // A Job that completed while scaled down stays complete.
-            let resized = shape.completions.is_some_and(|completions| world.min_completions < completions);
+            let resized = shape.completions.is_some_and(
+                |completions| world.min_completions < completions
+            );
             let failed = world.status().failed_indexes.unwrap_or_default();
             prop_assert!(failed.is_empty() || early || resized, "{failed}");
         }
@@ -239,7 +294,10 @@ proptest! {
     /// Once a plan is applied and observed, the next one is empty unless a batch limit was hit.
     /// Pods that disappear as a result of the plan may cause one more status write.
     #[test]
-    fn applied_plans_leave_nothing_to_do(shape in config(), steps in prop::collection::vec(step(), 0..60)) {
+    fn applied_plans_leave_nothing_to_do(
+        shape in config(),
+        steps in prop::collection::vec(step(), 0..60)
+    ) {
         let mut world = cluster(&shape);
         for step in &steps {
             apply_step(&mut world, step);
@@ -252,23 +310,42 @@ proptest! {
         let mut next = world.plan();
         // Indexed Jobs need an extra sync to create Pods after deleting surplus ones, and to remove
         // a failed Pod's finalizer once its replacement exists.
-        let removed = plan.stages.iter().any(|stage| matches!(stage, Stage::DeletePods { uncounted: true, .. }));
-        for allowed in [removed && world.is_indexed(), shape.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some())] {
+        let removed = plan.stages.iter().any(
+            |stage| matches!(stage, Stage::DeletePods { uncounted: true, .. })
+        );
+        for allowed in [
+            removed && world.is_indexed(),
+            shape.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some())
+        ] {
             let creates = next.stages.iter().any(|stage| matches!(stage, Stage::CreatePods(_)));
             if allowed && (removed || !creates) {
-                prop_assert!(!next.stages.iter().any(|stage| matches!(stage, Stage::DeletePods { .. })), "{plan:#?}\nthen\n{next:#?}");
+                prop_assert!(
+                    !next.stages.iter().any(|stage| matches!(stage, Stage::DeletePods { .. })),
+                    "{plan:#?}\nthen\n{next:#?}"
+                );
                 seen.extend(world.pods.keys().cloned());
                 prop_assert!(world.apply(&next, usize::MAX));
                 world.observe_all();
                 next = world.plan();
             }
         }
-        let vanished = seen.iter().any(|uid| !world.pods.contains_key(uid)) && next.stages.iter().all(|stage| matches!(stage, Stage::WriteStatus(_)));
-        prop_assert!(next.is_empty() || vanished || plan.requeue_at.is_some_and(|at| at <= world.now), "{plan:#?}\nthen\n{next:#?}");
+        let vanished = seen.iter().any(
+            |uid| !world.pods.contains_key(uid)
+        ) && next.stages.iter().all(
+            |stage| matches!(stage, Stage::WriteStatus(_))
+        );
+        prop_assert!(
+            next.is_empty() || vanished || plan.requeue_at.is_some_and(|at| at <= world.now),
+            "{plan:#?}\nthen\n{next:#?}"
+        );
     }
 
     #[test]
-    fn the_order_of_pods_does_not_matter(shape in config(), steps in prop::collection::vec(step(), 0..60), rotation in 0usize..7) {
+    fn the_order_of_pods_does_not_matter(
+        shape in config(),
+        steps in prop::collection::vec(step(), 0..60),
+        rotation in 0usize..7
+    ) {
         let mut world = cluster(&shape);
         for step in &steps {
             apply_step(&mut world, step);

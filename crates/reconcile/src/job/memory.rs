@@ -4,11 +4,13 @@
 //! The applier and the informers update it with [`Observation`]s. It is not persisted, since losing
 //! it only shortens a back-off delay.
 
-use super::pods;
-use crate::ownership::{self, TRACKING_FINALIZER};
+use std::collections::BTreeSet;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use std::collections::BTreeSet;
+
+use super::pods;
+use crate::ownership::{self, TRACKING_FINALIZER};
 
 /// How long until an unmet expectation expires (spec/jobs.md appendix B).
 pub const EXPECTATION_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
@@ -38,7 +40,12 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { backoff_base: BACKOFF_BASE, backoff_cap: BACKOFF_CAP, managed_by: super::BUILTIN_MANAGER.to_owned(), unmanaged: true }
+        Settings {
+            backoff_base: BACKOFF_BASE,
+            backoff_cap: BACKOFF_CAP,
+            managed_by: super::BUILTIN_MANAGER.to_owned(),
+            unmanaged: true,
+        }
     }
 }
 
@@ -157,7 +164,9 @@ impl TrackedState {
                 self.creation_rejected = false;
             }
             Observation::PodSeen if self.creations > 0 => self.creations -= 1,
-            Observation::PodSeen => self.uncertain_creations = self.uncertain_creations.saturating_sub(1),
+            Observation::PodSeen => {
+                self.uncertain_creations = self.uncertain_creations.saturating_sub(1)
+            }
             Observation::CreationsUncertain { count, at } => {
                 // The cache may have shown them already.
                 self.uncertain_creations = count.min(self.creations);
@@ -209,19 +218,27 @@ impl TrackedState {
     /// again.
     fn restart_expectations(&mut self, at: Timestamp) {
         self.uncertain_creations = 0;
-        if self.expected_since.replace(at).is_some_and(|since| at.duration_since(since) >= EXPECTATION_TIMEOUT) {
+        if self
+            .expected_since
+            .replace(at)
+            .is_some_and(|since| at.duration_since(since) >= EXPECTATION_TIMEOUT)
+        {
             self.creations = 0;
             self.deletions.clear();
         }
     }
 
     fn another_failed_around(&self, pod_uid: &str, at: Timestamp) -> bool {
-        self.backoff.last.as_ref().is_some_and(|last| last.pod_uid != pod_uid && at.duration_since(last.at) < RESET_WINDOW)
+        self.backoff.last.as_ref().is_some_and(|last| {
+            last.pod_uid != pod_uid && at.duration_since(last.at) < RESET_WINDOW
+        })
     }
 
     /// Returns whether the cached `job` predates this controller's last write.
     pub fn is_cache_stale(&self, job: &Job) -> bool {
-        let is_outdated = ownership::revision(&job.metadata).zip(self.written_revision).is_some_and(|(cached, written_revision)| cached < written_revision);
+        let is_outdated = ownership::revision(&job.metadata)
+            .zip(self.written_revision)
+            .is_some_and(|(cached, written_revision)| cached < written_revision);
         is_outdated || self.finished.as_deref() == Some(ownership::uid(&job.metadata))
     }
 
@@ -246,7 +263,9 @@ impl TrackedState {
 pub fn observations(old: Option<&Pod>, new: Option<&Pod>, now: Timestamp) -> Vec<Observation> {
     let Some(pod) = new.or(old) else { return Vec::new() };
     let pod_uid = ownership::uid(&pod.metadata).to_owned();
-    let tracked = |pod: Option<&Pod>| pod.is_some_and(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER));
+    let tracked = |pod: Option<&Pod>| {
+        pod.is_some_and(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER))
+    };
     let mut observations = Vec::new();
     if old.is_none() {
         observations.push(Observation::PodSeen);
@@ -271,20 +290,37 @@ mod tests {
 
     fn with_failure(uid: &str, second: i64) -> TrackedState {
         let last = Some(LastFailure { at: at(second), pod_uid: uid.into() });
-        TrackedState { backoff: BackoffRecord { failures: 3, last, ..BackoffRecord::default() }, ..TrackedState::default() }
+        TrackedState {
+            backoff: BackoffRecord { failures: 3, last, ..BackoffRecord::default() },
+            ..TrackedState::default()
+        }
     }
 
     #[test]
     fn deletion_resets_the_back_off_count() {
         // (failed Pod, deleted Pod, seconds between, deleted by the controller, expected failures)
-        let rows = [("a", "a", 1, false, 0), ("a", "b", 10, false, 0), ("a", "b", 9, false, 3), ("a", "a", 1, true, 3)];
+        let rows = [
+            ("a", "a", 1, false, 0),
+            ("a", "b", 10, false, 0),
+            ("a", "b", 9, false, 3),
+            ("a", "a", 1, true, 3),
+        ];
         for (failed, deleted, seconds, by_controller, expected) in rows {
             let mut state = with_failure(failed, 100);
             if by_controller {
-                state.record(Observation::DeletionRequested { pod_uid: deleted.into(), at: at(100) });
+                state.record(Observation::DeletionRequested {
+                    pod_uid: deleted.into(),
+                    at: at(100),
+                });
             }
-            state.record(Observation::DeletionSeen { pod_uid: deleted.into(), at: at(100 + seconds) });
-            assert_eq!(state.backoff.failures, expected, "{failed} {deleted} {seconds} {by_controller}");
+            state.record(Observation::DeletionSeen {
+                pod_uid: deleted.into(),
+                at: at(100 + seconds),
+            });
+            assert_eq!(
+                state.backoff.failures, expected,
+                "{failed} {deleted} {seconds} {by_controller}"
+            );
         }
     }
 
@@ -333,13 +369,19 @@ mod tests {
         let at = |second| Timestamp::UNIX_EPOCH + SignedDuration::from_secs(second);
         // One of two creations is uncertain: (Pods seen before that is recorded, Pods seen after,
         // expected deadline).
-        for (before, after, until) in [(0, 0, Some(390)), (0, 1, Some(100)), (1, 0, Some(100)), (1, 1, None), (2, 0, None)] {
+        for (before, after, until) in
+            [(0, 0, Some(390)), (0, 1, Some(100)), (1, 0, Some(100)), (1, 1, None), (2, 0, None)]
+        {
             let mut state = TrackedState::default();
             state.record(Observation::CreationsRequested { count: 2, at: at(0) });
             (0..before).for_each(|_| state.record(Observation::PodSeen));
             state.record(Observation::CreationsUncertain { count: 1, at: at(90) });
             (0..after).for_each(|_| state.record(Observation::PodSeen));
-            assert_eq!(state.postponed_until(&Job::default(), at(91)), until.map(at), "{before} {after}");
+            assert_eq!(
+                state.postponed_until(&Job::default(), at(91)),
+                until.map(at),
+                "{before} {after}"
+            );
         }
     }
 }

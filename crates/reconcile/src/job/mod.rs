@@ -46,11 +46,12 @@ mod scenario_tests;
 #[cfg(test)]
 mod test_cluster;
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-pub use memory::{Observation, TrackedState, Settings};
+pub use memory::{Observation, Settings, TrackedState};
 pub use plan::{Event, Plan, Problem, Stage, StatusWrite};
-use std::sync::Arc;
 use sync::JobSync;
 
 /// The value of `spec.managedBy` that means the built-in controller (4.14).
@@ -74,8 +75,14 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
     if !is_managed(job, &state.settings) || conditions::is_finished(job) {
         return plan;
     }
-    if spec.completion_mode.as_deref().is_some_and(|mode| mode != "NonIndexed") && !indexed::is_indexed(spec) {
-        plan.push_event(true, "UnknownCompletionMode", "Skipped Job sync because completion mode is unknown");
+    if spec.completion_mode.as_deref().is_some_and(|mode| mode != "NonIndexed")
+        && !indexed::is_indexed(spec)
+    {
+        plan.push_event(
+            true,
+            "UnknownCompletionMode",
+            "Skipped Job sync because completion mode is unknown",
+        );
         return plan;
     }
     plan.problems = supported::problems(spec);

@@ -1,18 +1,24 @@
 //! Detects Pods that still have the tracking finalizer but will not be counted by any Job
 //! (spec/jobs.md 4.12).
 
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+
 use super::{conditions, is_managed, memory::Settings};
 use crate::{
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
 };
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
 /// Returns whether the Pod's tracking finalizer should be removed.
 ///
 /// `job` is the Job named by its controller reference, if that exists. `others` are Jobs that might
 /// adopt it.
-pub fn should_remove_finalizer<'a>(pod: &Pod, job: Option<&Job>, others: impl IntoIterator<Item = &'a Job>, settings: &Settings) -> bool {
+pub fn should_remove_finalizer<'a>(
+    pod: &Pod,
+    job: Option<&Job>,
+    others: impl IntoIterator<Item = &'a Job>,
+    settings: &Settings,
+) -> bool {
     if !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
         return false;
     }
@@ -50,19 +56,36 @@ mod tests {
         assert!(should_remove_finalizer(&pod, None, [], &settings), "the Job is gone");
         let mut successor = job.clone();
         successor.metadata.uid = Some("other".into());
-        assert!(should_remove_finalizer(&pod, Some(&successor), [&successor], &settings), "another Job of the same name");
+        assert!(
+            should_remove_finalizer(&pod, Some(&successor), [&successor], &settings),
+            "another Job of the same name"
+        );
         let mut finished = job.clone();
-        conditions::set(finished.status.get_or_insert_default(), conditions::COMPLETE, "True", "r", "m", cluster.now);
-        assert!(should_remove_finalizer(&pod, Some(&finished), [&finished], &settings), "the Job has finished");
+        conditions::set(
+            finished.status.get_or_insert_default(),
+            conditions::COMPLETE,
+            "True",
+            "r",
+            "m",
+            cluster.now,
+        );
+        assert!(
+            should_remove_finalizer(&pod, Some(&finished), [&finished], &settings),
+            "the Job has finished"
+        );
         let mut foreign = finished.clone();
         foreign.spec.as_mut().unwrap().managed_by = Some("example.com/x".into());
-        assert!(!should_remove_finalizer(&pod, Some(&foreign), [&foreign], &settings), "an externally managed Job");
+        assert!(
+            !should_remove_finalizer(&pod, Some(&foreign), [&foreign], &settings),
+            "an externally managed Job"
+        );
         pod.metadata.owner_references.as_mut().unwrap()[0].kind = "ReplicaSet".into();
         assert!(!should_remove_finalizer(&pod, None, [], &settings), "another kind of controller");
         pod.metadata.owner_references = None;
         assert!(!should_remove_finalizer(&pod, None, [job], &settings), "about to be adopted");
         assert!(should_remove_finalizer(&pod, None, [&finished], &settings), "an orphan");
-        pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(cluster.now));
+        pod.metadata.deletion_timestamp =
+            Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(cluster.now));
         assert!(should_remove_finalizer(&pod, None, [job], &settings), "a terminating orphan");
         pod = test_cluster::adopt_pod(job, &pod);
         pod.metadata.finalizers = None;

@@ -1,5 +1,12 @@
 //! Decides whether a Job has succeeded or failed (spec/jobs.md 4.6). The first matching rule wins.
 
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::{
+    api::batch::v1::{JobCondition, JobSpec, JobStatus},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use piecework_api::time::whole_seconds;
+
 use super::{
     conditions,
     failure_policy::{self, Verdict},
@@ -7,12 +14,6 @@ use super::{
     pod_summary::{PodSummary, State},
     pods, success_policy, suspend,
 };
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::{
-    api::batch::v1::{JobCondition, JobSpec, JobStatus},
-    apimachinery::pkg::apis::meta::v1::Time,
-};
-use piecework_api::time::whole_seconds;
 
 /// A Job's result, with the reason and message for its conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +25,10 @@ pub enum Outcome {
 impl Outcome {
     /// Returns the outcome of a Job that reached its completion count.
     pub fn completions_reached() -> Self {
-        Outcome::Success { reason: "CompletionsReached".into(), message: "Reached expected number of succeeded pods".into() }
+        Outcome::Success {
+            reason: "CompletionsReached".into(),
+            message: "Reached expected number of succeeded pods".into(),
+        }
     }
 
     /// Returns whether a success policy completed the Job, possibly with Pods still running.
@@ -59,8 +63,12 @@ impl Outcome {
     /// (interim condition, terminal condition, reason, message).
     fn parts(&self) -> (&'static str, &'static str, &str, &str) {
         match self {
-            Outcome::Success { reason, message } => (conditions::SUCCESS_CRITERIA_MET, conditions::COMPLETE, reason, message),
-            Outcome::Failure { reason, message } => (conditions::FAILURE_TARGET, conditions::FAILED, reason, message),
+            Outcome::Success { reason, message } => {
+                (conditions::SUCCESS_CRITERIA_MET, conditions::COMPLETE, reason, message)
+            }
+            Outcome::Failure { reason, message } => {
+                (conditions::FAILURE_TARGET, conditions::FAILED, reason, message)
+            }
         }
     }
 }
@@ -74,12 +82,18 @@ pub fn deadline(spec: &JobSpec, status: &JobStatus) -> Option<Timestamp> {
 
 /// Returns the outcome recorded in an interim condition. Once recorded, it never changes.
 pub fn from_conditions(status: &JobStatus) -> Option<Outcome> {
-    let reason_and_message = |condition: &JobCondition| (condition.reason.clone().unwrap_or_default(), condition.message.clone().unwrap_or_default());
+    let reason_and_message = |condition: &JobCondition| {
+        (
+            condition.reason.clone().unwrap_or_default(),
+            condition.message.clone().unwrap_or_default(),
+        )
+    };
     if let Some(condition) = conditions::find_true(status, conditions::SUCCESS_CRITERIA_MET) {
         let (reason, message) = reason_and_message(condition);
         return Some(Outcome::Success { reason, message });
     }
-    let (reason, message) = reason_and_message(conditions::find_true(status, conditions::FAILURE_TARGET)?);
+    let (reason, message) =
+        reason_and_message(conditions::find_true(status, conditions::FAILURE_TARGET)?);
     Some(Outcome::Failure { reason, message })
 }
 
@@ -99,28 +113,43 @@ pub fn decide(
     }
     // Check counted Pods too, but skip those the controller deleted without counting (4.8). Their
     // exit code, reported just before they disappear, results from the deletion.
-    let is_genuine_failure = |member: &PodSummary<'_>| member.is_tracked() || !pods::is_deleting(member.pod);
-    let fatal = owned.iter().filter(|member| member.failed).filter_map(|member| match failure_policy::evaluate(spec, member.pod) {
-        Verdict::FailJob(message) if is_genuine_failure(member) => Some((member.sort_key(), message)),
-        _ => None,
+    let is_genuine_failure =
+        |member: &PodSummary<'_>| member.is_tracked() || !pods::is_deleting(member.pod);
+    let fatal = owned.iter().filter(|member| member.failed).filter_map(|member| {
+        match failure_policy::evaluate(spec, member.pod) {
+            Verdict::FailJob(message) if is_genuine_failure(member) => {
+                Some((member.sort_key(), message))
+            }
+            _ => None,
+        }
     });
     if let Some((_, message)) = fatal.min() {
         return Some(Outcome::failure("PodFailurePolicy", &message));
     }
-    let default_limit = if spec.backoff_limit_per_index.is_some() { i32::MAX } else { DEFAULT_BACKOFF_LIMIT };
+    let default_limit =
+        if spec.backoff_limit_per_index.is_some() { i32::MAX } else { DEFAULT_BACKOFF_LIMIT };
     let limit = i64::from(spec.backoff_limit.unwrap_or(default_limit));
     if failed > limit || restart_budget_used(spec, limit, owned) {
-        return Some(Outcome::failure("BackoffLimitExceeded", "Job has reached the specified backoff limit"));
+        return Some(Outcome::failure(
+            "BackoffLimitExceeded",
+            "Job has reached the specified backoff limit",
+        ));
     }
     if deadline(spec, status).is_some_and(|deadline| deadline <= now) {
-        return Some(Outcome::failure("DeadlineExceeded", "Job was active longer than specified deadline"));
+        return Some(Outcome::failure(
+            "DeadlineExceeded",
+            "Job was active longer than specified deadline",
+        ));
     }
     let progress = progress?;
     if let Some(outcome) = check_failed_indexes(spec, progress) {
         return Some(outcome);
     }
     let rule = success_policy::find_matching_rule(spec, progress)?;
-    Some(Outcome::Success { reason: SUCCESS_POLICY.into(), message: format!("Matched rules at index {rule}") })
+    Some(Outcome::Success {
+        reason: SUCCESS_POLICY.into(),
+        message: format!("Matched rules at index {rule}"),
+    })
 }
 
 /// Fails the Job if too many indexes failed, or if all finished and any failed (step 6).
@@ -130,7 +159,8 @@ fn check_failed_indexes(spec: &JobSpec, progress: &Progress) -> Option<Outcome> 
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(Outcome::failure("MaxFailedIndexesExceeded", message));
     }
-    let finished_with_failures = failed > 0 && failed + progress.completed.len() >= i64::from(progress.limit);
+    let finished_with_failures =
+        failed > 0 && failed + progress.completed.len() >= i64::from(progress.limit);
     finished_with_failures.then(|| Outcome::failure("FailedIndexes", "Job has failed indexes"))
 }
 

@@ -2,8 +2,9 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{test_cluster::TestCluster, *};
 use jiff::SignedDuration;
+
+use super::{test_cluster::TestCluster, *};
 
 #[test]
 fn parallelism_changes_while_running() {
@@ -65,7 +66,11 @@ fn creation_waits_for_quota() {
         assert_eq!((cluster.settle(), cluster.active().len()), (Some(until), 1));
         cluster.finish_all_pods(0);
         assert_eq!(cluster.settle(), Some(until));
-        assert_eq!((cluster.active().len(), cluster.counts()), (0, (1, 0, 0, 0)), "finished Pods must still be counted");
+        assert_eq!(
+            (cluster.active().len(), cluster.counts()),
+            (0, (1, 0, 0, 0)),
+            "finished Pods must still be counted"
+        );
         cluster.now = until;
         assert_eq!((cluster.settle(), cluster.active().len()), (None, 2));
     }
@@ -118,8 +123,10 @@ fn large_pods_are_created_a_few_at_a_time() {
     // (mode, N such that the template just exceeds 1/N of the byte limit, Pods in the first sync)
     for (mode, parts, first) in [("NonIndexed", 4, 3), ("Indexed", 4, 3), ("Indexed", 1, 1)] {
         let mut cluster = TestCluster::with_job(|spec| {
-            (spec.completions, spec.parallelism, spec.completion_mode) = (Some(5), Some(5), Some(mode.into()));
-            spec.template.spec.as_mut().unwrap().hostname = Some("x".repeat(scaling::MAX_TEMPLATE_BYTES_PER_SYNC / parts));
+            (spec.completions, spec.parallelism, spec.completion_mode) =
+                (Some(5), Some(5), Some(mode.into()));
+            spec.template.spec.as_mut().unwrap().hostname =
+                Some("x".repeat(scaling::MAX_TEMPLATE_BYTES_PER_SYNC / parts));
         });
         let plan = cluster.plan();
         cluster.apply(&plan, usize::MAX);

@@ -3,6 +3,11 @@
 //! Failure counts are stored in Pod annotations and copied to each replacement, so they survive
 //! controller restarts.
 
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+
 use super::{
     backoff,
     failure_policy::{self, Verdict},
@@ -12,9 +17,6 @@ use super::{
     pod_summary::{PodSummary, State},
     pods,
 };
-use jiff::Timestamp;
-use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use std::collections::BTreeMap;
 
 /// Annotation: failures of this index before the Pod was created.
 pub const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -36,10 +38,15 @@ impl Failures {
     /// Reads the Pod's annotations. Missing or invalid counts are zero.
     pub fn from_pod(pod: &Pod) -> Self {
         let annotations = pod.metadata.annotations.as_ref();
-        let number =
-            |name: &str| annotations.and_then(|annotations| annotations.get(name)).and_then(|text| text.parse().ok()).filter(|number| *number >= 0);
+        let number = |name: &str| {
+            annotations
+                .and_then(|annotations| annotations.get(name))
+                .and_then(|text| text.parse().ok())
+                .filter(|number| *number >= 0)
+        };
         let [counted, ignored, disruptions] =
-            [FAILURE_COUNT, IGNORED_FAILURE_COUNT, DISRUPTION_COUNT].map(|name| number(name).unwrap_or(0));
+            [FAILURE_COUNT, IGNORED_FAILURE_COUNT, DISRUPTION_COUNT]
+                .map(|name| number(name).unwrap_or(0));
         Failures { counted, ignored, disruptions }
     }
 
@@ -49,7 +56,9 @@ impl Failures {
         match failure_policy::evaluate(spec, pod) {
             Verdict::Ignore => Failures {
                 ignored: before.ignored.saturating_add(1),
-                disruptions: before.disruptions.saturating_add(failure_policy::is_ignored_disruption(spec, pod).into()),
+                disruptions: before
+                    .disruptions
+                    .saturating_add(failure_policy::is_ignored_disruption(spec, pod).into()),
                 ..before
             },
             _ => Failures { counted: before.counted.saturating_add(1), ..before },
@@ -76,13 +85,23 @@ pub fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
 
 /// Returns, by index, the failed Pods that keep their finalizer until a replacement inherits their
 /// counts.
-pub fn awaiting_replacement<'a>(progress: &Progress, uncounted: &[PodSummary<'a>], active: &IndexSet) -> BTreeMap<i32, &'a Pod> {
+pub fn awaiting_replacement<'a>(
+    progress: &Progress,
+    uncounted: &[PodSummary<'a>],
+    active: &IndexSet,
+) -> BTreeMap<i32, &'a Pod> {
     let needs_pod = |index: &i32| progress.is_unfinished(*index) && !active.contains(*index);
     let failed = uncounted.iter().filter(|member| member.failed);
     let mut ranked: Vec<(i32, u32, Timestamp, &'a str, &'a Pod)> = failed
         .filter_map(|member| {
             let index = member.index.filter(needs_pod)?;
-            Some((index, Failures::from_pod(member.pod).total(), pods::finish_time(member.pod), member.uid, member.pod))
+            Some((
+                index,
+                Failures::from_pod(member.pod).total(),
+                pods::finish_time(member.pod),
+                member.uid,
+                member.pod,
+            ))
         })
         .collect();
     ranked.sort_unstable_by_key(|(index, failures, end, uid, _)| (*index, *failures, *end, *uid));
@@ -91,18 +110,30 @@ pub fn awaiting_replacement<'a>(progress: &Progress, uncounted: &[PodSummary<'a>
 }
 
 /// Returns the indexes that are in back-off, and the earliest retry time.
-pub fn indexes_in_backoff(spec: &JobSpec, waiting: &BTreeMap<i32, &Pod>, settings: &Settings, now: Timestamp) -> (Vec<i32>, Option<Timestamp>) {
+pub fn indexes_in_backoff(
+    spec: &JobSpec,
+    waiting: &BTreeMap<i32, &Pod>,
+    settings: &Settings,
+    now: Timestamp,
+) -> (Vec<i32>, Option<Timestamp>) {
     let due = |pod: &Pod| {
         if failure_policy::is_ignored_disruption(spec, pod) {
             return now;
         }
-        let delay = backoff::delay(Failures::from_pod(pod).without_disruptions().saturating_add(1), settings);
+        let delay = backoff::delay(
+            Failures::from_pod(pod).without_disruptions().saturating_add(1),
+            settings,
+        );
         // The finish time comes from the node's clock. If it is ahead by more than the delay, use
         // the creation time. If that is too, the local clock moved backwards.
-        let finished_at = [pods::finish_time(pod), pods::creation_time(pod)].into_iter().find(|at| at.duration_since(now) <= delay);
-        finished_at.map_or(now, |finished_at| finished_at.saturating_add(delay).unwrap_or(Timestamp::MAX))
+        let finished_at = [pods::finish_time(pod), pods::creation_time(pod)]
+            .into_iter()
+            .find(|at| at.duration_since(now) <= delay);
+        finished_at
+            .map_or(now, |finished_at| finished_at.saturating_add(delay).unwrap_or(Timestamp::MAX))
     };
-    let later: Vec<(i32, Timestamp)> = waiting.iter().map(|(index, pod)| (*index, due(pod))).filter(|(_, at)| *at > now).collect();
+    let later: Vec<(i32, Timestamp)> =
+        waiting.iter().map(|(index, pod)| (*index, due(pod))).filter(|(_, at)| *at > now).collect();
     let earliest = later.iter().map(|(_, at)| *at).min();
     (later.into_iter().map(|(index, _)| index).collect(), earliest)
 }
@@ -112,19 +143,38 @@ pub fn indexes_in_backoff(spec: &JobSpec, waiting: &BTreeMap<i32, &Pod>, setting
 /// Suspending or scaling down deletes the Pod that carried the count, but must not reset the
 /// retries (4.9.2, 4.11). Counts do reset after a final attempt, since a finished index only runs
 /// again after being scaled away and added back (4.9.1).
-pub fn recover_failure_counts(spec: &JobSpec, indexes: &[i32], owned: &[PodSummary<'_>]) -> BTreeMap<i32, Failures> {
-    let candidates = || owned.iter().filter_map(|member| Some((member.index.filter(|index| indexes.binary_search(index).is_ok())?, member)));
-    let is_genuine_failure = |member: &PodSummary<'_>| member.state == State::Failed && !pods::is_deleting(member.pod);
+pub fn recover_failure_counts(
+    spec: &JobSpec,
+    indexes: &[i32],
+    owned: &[PodSummary<'_>],
+) -> BTreeMap<i32, Failures> {
+    let candidates = || {
+        owned.iter().filter_map(|member| {
+            Some((member.index.filter(|index| indexes.binary_search(index).is_ok())?, member))
+        })
+    };
+    let is_genuine_failure =
+        |member: &PodSummary<'_>| member.state == State::Failed && !pods::is_deleting(member.pod);
     // A deleted Pod may exit successfully without completing its index.
-    let completes = |member: &PodSummary<'_>| member.state == State::Succeeded && !pods::is_deleting(member.pod);
+    let completes = |member: &PodSummary<'_>| {
+        member.state == State::Succeeded && !pods::is_deleting(member.pod)
+    };
     let mut final_attempts: BTreeMap<i32, Timestamp> = BTreeMap::new();
-    for (index, member) in candidates().filter(|(_, member)| completes(member) || (is_genuine_failure(member) && fails_index(spec, member.pod))) {
+    for (index, member) in candidates().filter(|(_, member)| {
+        completes(member) || (is_genuine_failure(member) && fails_index(spec, member.pod))
+    }) {
         let newest = final_attempts.entry(index).or_insert(Timestamp::MIN);
         *newest = pods::creation_time(member.pod).max(*newest);
     }
     let mut counts: BTreeMap<i32, Failures> = BTreeMap::new();
-    for (index, member) in candidates().filter(|(index, member)| final_attempts.get(index).is_none_or(|last| pods::creation_time(member.pod) > *last)) {
-        let failures = if is_genuine_failure(member) { Failures::for_replacement(spec, member.pod) } else { Failures::from_pod(member.pod) };
+    for (index, member) in candidates().filter(|(index, member)| {
+        final_attempts.get(index).is_none_or(|last| pods::creation_time(member.pod) > *last)
+    }) {
+        let failures = if is_genuine_failure(member) {
+            Failures::for_replacement(spec, member.pod)
+        } else {
+            Failures::from_pod(member.pod)
+        };
         let highest = counts.entry(index).or_default();
         if failures.total() > highest.total() {
             *highest = failures;
@@ -148,19 +198,42 @@ pub fn annotate(pod: &mut Pod, failures: Failures) {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use serde_json::json;
 
+    use super::*;
+
     fn pod(counted: &str, ignored: &str, code: i32) -> Pod {
-        piecework_codec::from_value(json!({"metadata": {"annotations": {FAILURE_COUNT: counted, IGNORED_FAILURE_COUNT: ignored}}, "status": {"phase": "Failed",
-            "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": code}}}]}}))
+        piecework_codec::from_value(json!({
+            "metadata": {"annotations": {FAILURE_COUNT: counted, IGNORED_FAILURE_COUNT: ignored}},
+            "status": {
+                "phase": "Failed",
+                "containerStatuses": [{
+                    "name": "c",
+                    "image": "",
+                    "imageID": "",
+                    "ready": false,
+                    "restartCount": 0,
+                    "state": {"terminated": {"exitCode": code}},
+                }],
+            },
+        }))
         .unwrap()
     }
 
     fn spec(limit: Option<i32>) -> JobSpec {
-        let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
-        let rules = json!({"rules": [rule("FailIndex", 42), rule("Ignore", 7), rule("FailJob", 9)]});
-        JobSpec { backoff_limit_per_index: limit, pod_failure_policy: serde_json::from_value(rules).unwrap(), ..JobSpec::default() }
+        let rule = |action: &str, code: i32| {
+            json!({
+                "action": action,
+                "onExitCodes": {"operator": "In", "values": [code]},
+            })
+        };
+        let rules =
+            json!({"rules": [rule("FailIndex", 42), rule("Ignore", 7), rule("FailJob", 9)]});
+        JobSpec {
+            backoff_limit_per_index: limit,
+            pod_failure_policy: serde_json::from_value(rules).unwrap(),
+            ..JobSpec::default()
+        }
     }
 
     #[test]
@@ -179,7 +252,11 @@ mod tests {
             (Some(1), "0", 9, false),
         ];
         for (limit, before, code, expected) in rows {
-            assert_eq!(fails_index(&spec(limit), &pod(before, "0", code)), expected, "{limit:?} {before} {code}");
+            assert_eq!(
+                fails_index(&spec(limit), &pod(before, "0", code)),
+                expected,
+                "{limit:?} {before} {code}"
+            );
         }
     }
 
@@ -187,17 +264,44 @@ mod tests {
     fn node_clock_skew_does_not_delay_retry() {
         let at = |second: i64| Timestamp::from_second(second).unwrap();
         let finished_at = |second: i64| -> Pod {
-            let state = json!({"terminated": {"exitCode": 1, "finishedAt": at(second).to_string()}});
-            piecework_codec::from_value(json!({"metadata": {"creationTimestamp": at(100).to_string()}, "status": {"phase": "Failed",
-                "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]}}))
+            let state =
+                json!({"terminated": {"exitCode": 1, "finishedAt": at(second).to_string()}});
+            piecework_codec::from_value(json!({
+                "metadata": {"creationTimestamp": at(100).to_string()},
+                "status": {
+                    "phase": "Failed",
+                    "containerStatuses": [{
+                        "name": "c",
+                        "image": "",
+                        "imageID": "",
+                        "ready": false,
+                        "restartCount": 0,
+                        "state": state,
+                    }],
+                },
+            }))
             .unwrap()
         };
         for (finished, due) in [(103, 113), (106, 116), (3700, 110)] {
             let pod = finished_at(finished);
-            assert_eq!(indexes_in_backoff(&spec(Some(1)), &[(0, &pod)].into(), &Settings::default(), at(104)), (vec![0], Some(at(due))), "{finished}");
+            assert_eq!(
+                indexes_in_backoff(
+                    &spec(Some(1)),
+                    &[(0, &pod)].into(),
+                    &Settings::default(),
+                    at(104)
+                ),
+                (vec![0], Some(at(due))),
+                "{finished}"
+            );
         }
         assert_eq!(
-            indexes_in_backoff(&spec(Some(1)), &[(0, &finished_at(103))].into(), &Settings::default(), at(0)),
+            indexes_in_backoff(
+                &spec(Some(1)),
+                &[(0, &finished_at(103))].into(),
+                &Settings::default(),
+                at(0)
+            ),
             (vec![], None),
             "the local clock moved backwards"
         );
@@ -205,14 +309,26 @@ mod tests {
 
     #[test]
     fn replacement_inherits_counts() {
-        // (failure count, ignored count, exit code) -> (failure count, ignored count) of the replacement
-        let rows = [("0", "0", 1, "1", None), ("2", "1", 1, "3", Some("1")), ("2", "1", 7, "2", Some("2")), ("x", "-1", 7, "0", Some("1"))];
+        // (failure count, ignored count, exit code) -> (failure count, ignored count) of the
+        // replacement
+        let rows = [
+            ("0", "0", 1, "1", None),
+            ("2", "1", 1, "3", Some("1")),
+            ("2", "1", 7, "2", Some("2")),
+            ("x", "-1", 7, "0", Some("1")),
+        ];
         for (counted, ignored, code, next, next_ignored) in rows {
             let mut replacement = Pod::default();
-            annotate(&mut replacement, Failures::for_replacement(&spec(Some(5)), &pod(counted, ignored, code)));
+            annotate(
+                &mut replacement,
+                Failures::for_replacement(&spec(Some(5)), &pod(counted, ignored, code)),
+            );
             let annotations = replacement.metadata.annotations.unwrap();
             assert_eq!(
-                (annotations[FAILURE_COUNT].as_str(), annotations.get(IGNORED_FAILURE_COUNT).map(String::as_str)),
+                (
+                    annotations[FAILURE_COUNT].as_str(),
+                    annotations.get(IGNORED_FAILURE_COUNT).map(String::as_str)
+                ),
                 (next, next_ignored)
             );
         }

@@ -4,10 +4,11 @@
 //! resumes from there. `CreatePods` must not depend on `RemoveFinalizers` or a status write that
 //! follows it, because it still runs if that is permanently rejected.
 
-use super::memory::BackoffRecord;
-use crate::ownership::ObjectRef;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobStatus, core::v1::Pod};
+
+use super::memory::BackoffRecord;
+use crate::ownership::ObjectRef;
 
 /// The actions computed by one reconciliation.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -85,11 +86,20 @@ impl Plan {
     /// Adds an Event to emit after the stages planned so far.
     pub(super) fn push_event(&mut self, warning: bool, reason: &str, message: &str) {
         let after_stage = self.stages.len().checked_sub(1);
-        self.events.push(Event { after_stage, warning, reason: reason.into(), message: message.into() });
+        self.events.push(Event {
+            after_stage,
+            warning,
+            reason: reason.into(),
+            message: message.into(),
+        });
     }
 
     pub(super) fn write(&mut self, status: &JobStatus, backoff: &BackoffRecord, terminal: bool) {
-        self.stages.push(Stage::WriteStatus(Box::new(StatusWrite { status: status.clone(), backoff: backoff.clone(), terminal })));
+        self.stages.push(Stage::WriteStatus(Box::new(StatusWrite {
+            status: status.clone(),
+            backoff: backoff.clone(),
+            terminal,
+        })));
     }
 
     pub(super) fn requeue(&mut self, at: Timestamp) {

@@ -3,10 +3,11 @@
 //! A sync makes several passes over as many as 100,000 mostly unchanged Pods. It scans these
 //! summaries and only reads the Pods it acts on.
 
-use super::{indexed, memory::TrackedState, pods, replacement};
-use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+
+use super::{indexed, memory::TrackedState, pods, replacement};
+use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
 
 /// The lifecycle state of a Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +52,8 @@ impl<'a> PodSummary<'a> {
             uid,
             state,
             ready: state == State::Active && pods::is_ready(pod),
-            failed: state == State::Failed || (state == State::Terminating && !replacement::only_terminal(spec)),
+            failed: state == State::Failed
+                || (state == State::Terminating && !replacement::only_terminal(spec)),
             adopted,
             finalizer_removed: tracked_state.finalizers_removed.contains(uid),
             index: indexed::limit(spec).and_then(|limit| indexed::index_of(pod, limit)),
@@ -61,7 +63,8 @@ impl<'a> PodSummary<'a> {
     /// Returns whether the Pod has the tracking finalizer, allowing for cache lag. Computed on
     /// demand because most Pods never need it.
     pub fn is_tracked(&self) -> bool {
-        !self.finalizer_removed && (self.adopted || ownership::has_finalizer(&self.pod.metadata, TRACKING_FINALIZER))
+        !self.finalizer_removed
+            && (self.adopted || ownership::has_finalizer(&self.pod.metadata, TRACKING_FINALIZER))
     }
 
     /// Returns whether the Pod has finished but still has the tracking finalizer.

@@ -2,11 +2,13 @@
 //! crashes. Counts are compared with an independent reference implementation.
 #![allow(clippy::unwrap_used)]
 
-use super::{test_cluster::TestCluster, *};
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::batch::v1::JobSpec;
 use proptest::prelude::*;
 use serde_json::json;
-use std::collections::BTreeSet;
+
+use super::{test_cluster::TestCluster, *};
 
 /// The state that the test drives a Pod into.
 #[derive(Debug, Clone, Copy)]
@@ -61,11 +63,20 @@ proptest! {
         let count = i32::try_from(targets.len()).unwrap();
         let mut cluster = TestCluster::with_job(|spec| {
             // One extra completion keeps the Job from finishing.
-            (spec.parallelism, spec.completions, spec.backoff_limit) = (Some(count), Some(count + 1), Some(i32::MAX));
+            (
+                spec.parallelism,
+                spec.completions,
+                spec.backoff_limit
+            ) = (Some(count), Some(count + 1), Some(i32::MAX));
             spec.completion_mode = indexed.then(|| "Indexed".into());
-            spec.pod_replacement_policy = Some(if only_terminal { "Failed" } else { "TerminatingOrFailed" }.into());
+            spec.pod_replacement_policy = Some(
+                if only_terminal { "Failed" } else { "TerminatingOrFailed" }.into()
+            );
             if policy {
-                let rule = json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [IGNORED]}});
+                let rule = json!({
+                    "action": "Ignore",
+                    "onExitCodes": {"operator": "In", "values": [IGNORED]},
+                });
                 spec.pod_failure_policy = serde_json::from_value(json!({ "rules": [rule] })).ok();
             }
         });
@@ -89,7 +100,12 @@ proptest! {
         cluster.crash();
         cluster.settle();
         let (succeeded, failed, ..) = cluster.counts();
-        prop_assert_eq!((succeeded, failed), reference(&targets, policy, only_terminal), "{:?}", cluster.status());
+        prop_assert_eq!(
+            (succeeded, failed),
+            reference(&targets, policy, only_terminal),
+            "{:?}",
+            cluster.status()
+        );
     }
 }
 
@@ -110,7 +126,9 @@ fn completion_time_never_precedes_start_time() {
 /// A Job suspended before the controller notices its expired deadline does not fail (4.6, step 5).
 #[test]
 fn no_deadline_while_suspended() {
-    for (suspend, condition) in [(true, "Suspended/JobSuspended"), (false, "FailureTarget/DeadlineExceeded")] {
+    for (suspend, condition) in
+        [(true, "Suspended/JobSuspended"), (false, "FailureTarget/DeadlineExceeded")]
+    {
         let mut cluster = TestCluster::with_job(|spec| spec.active_deadline_seconds = Some(5));
         cluster.settle();
         cluster.active().iter().for_each(|uid| cluster.start(uid));
@@ -127,9 +145,15 @@ fn an_ignored_disruption_is_not_counted_when_its_job_fails() {
     for (disrupted, failed) in [(false, 2), (true, 1)] {
         let mut cluster = TestCluster::with_job(|spec| {
             (spec.completions, spec.parallelism) = (Some(2), Some(2));
-            let rules = json!({"rules": [
-                {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
-                {"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}]});
+            let rules = json!({
+                "rules": [
+                    {
+                        "action": "Ignore",
+                        "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}],
+                    },
+                    {"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}
+                ],
+            });
             spec.pod_failure_policy = serde_json::from_value(rules).ok();
         });
         cluster.settle();
@@ -143,7 +167,10 @@ fn an_ignored_disruption_is_not_counted_when_its_job_fails() {
         // The other Pod exits on SIGTERM.
         cluster.finish_pod(&pods[1], 143);
         cluster.settle();
-        assert_eq!(cluster.conditions(), ["FailureTarget/PodFailurePolicy", "Failed/PodFailurePolicy"]);
+        assert_eq!(
+            cluster.conditions(),
+            ["FailureTarget/PodFailurePolicy", "Failed/PodFailurePolicy"]
+        );
         assert_eq!(cluster.counts(), (0, failed, 0, 0), "disrupted: {disrupted}");
     }
 }
@@ -153,10 +180,18 @@ fn an_ignored_disruption_is_not_counted_when_its_job_fails() {
 #[test]
 fn pod_deleted_by_controller_does_not_fail_job() {
     type Change = fn(&mut JobSpec);
-    let rows: [(&str, Change); 2] = [("suspended", |spec| spec.suspend = Some(true)), ("scaled down", |spec| spec.parallelism = Some(0))];
+    let rows: [(&str, Change); 2] = [
+        ("suspended", |spec| spec.suspend = Some(true)),
+        ("scaled down", |spec| spec.parallelism = Some(0)),
+    ];
     for (case, change) in rows {
         let mut cluster = TestCluster::with_job(|spec| {
-            let rules = json!({"rules": [{"action": "FailJob", "onExitCodes": {"operator": "NotIn", "values": [1]}}]});
+            let rules = json!({
+                "rules": [{
+                    "action": "FailJob",
+                    "onExitCodes": {"operator": "NotIn", "values": [1]},
+                }],
+            });
             spec.pod_failure_policy = serde_json::from_value(rules).ok();
         });
         cluster.settle();
@@ -171,7 +206,11 @@ fn pod_deleted_by_controller_does_not_fail_job() {
         cluster.finish_pod(&uid, 143);
         cluster.settle();
         assert_eq!(pods::phase(&cluster.pods[&uid]), "Failed", "{case}");
-        assert!(conditions::find_true(&cluster.status(), conditions::FAILURE_TARGET).is_none(), "{case}: {:?}", cluster.status());
+        assert!(
+            conditions::find_true(&cluster.status(), conditions::FAILURE_TARGET).is_none(),
+            "{case}: {:?}",
+            cluster.status()
+        );
         assert_eq!(cluster.counts(), (0, 0, 0, 0), "{case}");
     }
 }
@@ -184,14 +223,18 @@ fn outcome_is_stable_across_crashes() {
     let rows: [(&str, Change, &str, i32); 5] = [
         (
             "success policy",
-            |spec| spec.success_policy = serde_json::from_value(json!({"rules": [{"succeededIndexes": "0"}]})).ok(),
+            |spec| {
+                spec.success_policy =
+                    serde_json::from_value(json!({"rules": [{"succeededIndexes": "0"}]})).ok()
+            },
             "SuccessPolicy",
             0,
         ),
         (
             "success policy with a limit per index",
             |spec| {
-                spec.success_policy = serde_json::from_value(json!({"rules": [{"succeededIndexes": "0"}]})).ok();
+                spec.success_policy =
+                    serde_json::from_value(json!({"rules": [{"succeededIndexes": "0"}]})).ok();
                 spec.backoff_limit_per_index = Some(0);
             },
             "SuccessPolicy",
@@ -200,7 +243,10 @@ fn outcome_is_stable_across_crashes() {
         ("deadline", |spec| spec.active_deadline_seconds = Some(5), "DeadlineExceeded", 0),
         (
             "failed indexes",
-            |spec| (spec.backoff_limit_per_index, spec.max_failed_indexes, spec.backoff_limit) = (Some(0), Some(0), Some(i32::MAX)),
+            |spec| {
+                (spec.backoff_limit_per_index, spec.max_failed_indexes, spec.backoff_limit) =
+                    (Some(0), Some(0), Some(i32::MAX))
+            },
             "MaxFailedIndexesExceeded",
             1,
         ),
@@ -210,7 +256,8 @@ fn outcome_is_stable_across_crashes() {
         let mut outcomes = BTreeSet::new();
         for stages in [0, 1, 2, 3, 4, 5, usize::MAX] {
             let mut cluster = TestCluster::with_job(|spec| {
-                (spec.completion_mode, spec.completions, spec.parallelism) = (Some("Indexed".into()), Some(10), Some(10));
+                (spec.completion_mode, spec.completions, spec.parallelism) =
+                    (Some("Indexed".into()), Some(10), Some(10));
                 change(spec);
             });
             cluster.settle();
@@ -228,14 +275,21 @@ fn outcome_is_stable_across_crashes() {
             cluster.settle();
             cluster.finish_all_pods(143);
             cluster.settle();
-            assert!(conditions::is_finished(&cluster.job), "{case}, {stages} stages: {:?}", cluster.status());
+            assert!(
+                conditions::is_finished(&cluster.job),
+                "{case}, {stages} stages: {:?}",
+                cluster.status()
+            );
             assert!(
                 cluster.conditions().iter().all(|condition| condition.ends_with(reason)),
                 "{case}, {stages} stages: {:?}",
                 cluster.conditions()
             );
             let status = cluster.status();
-            outcomes.insert(format!("{:?} {:?} {:?}", status.failed, status.completed_indexes, status.failed_indexes));
+            outcomes.insert(format!(
+                "{:?} {:?} {:?}",
+                status.failed, status.completed_indexes, status.failed_indexes
+            ));
         }
         assert_eq!(outcomes.len(), 1, "{case}: {outcomes:?}");
     }
@@ -245,7 +299,8 @@ fn outcome_is_stable_across_crashes() {
 #[test]
 fn suspension_does_not_reset_index_retries() {
     let mut cluster = TestCluster::with_job(|spec| {
-        (spec.completion_mode, spec.backoff_limit_per_index, spec.backoff_limit) = (Some("Indexed".into()), Some(1), Some(i32::MAX));
+        (spec.completion_mode, spec.backoff_limit_per_index, spec.backoff_limit) =
+            (Some("Indexed".into()), Some(1), Some(i32::MAX));
     });
     let fail = |cluster: &mut TestCluster| {
         let pod = cluster.active().pop().unwrap();
@@ -262,7 +317,12 @@ fn suspension_does_not_reset_index_retries() {
         cluster.settle();
     }
     fail(&mut cluster);
-    assert_eq!(cluster.conditions().last().map(String::as_str), Some("Failed/FailedIndexes"), "{:?}", cluster.status());
+    assert_eq!(
+        cluster.conditions().last().map(String::as_str),
+        Some("Failed/FailedIndexes"),
+        "{:?}",
+        cluster.status()
+    );
 }
 
 /// The Pod failed while it belonged to the Job, so the delayed sync is right to count it (4.12).
@@ -280,5 +340,8 @@ fn a_failed_pod_that_is_orphaned_during_a_sync_counts_once() {
     cluster.put(&uid, pod);
     assert!(cluster.pods.is_empty() && cluster.apply(&delayed, usize::MAX));
     cluster.settle();
-    assert_eq!((cluster.counts(), cluster.conditions()[1].as_str()), ((0, 1, 0, 0), "Failed/BackoffLimitExceeded"));
+    assert_eq!(
+        (cluster.counts(), cluster.conditions()[1].as_str()),
+        ((0, 1, 0, 0), "Failed/BackoffLimitExceeded")
+    );
 }

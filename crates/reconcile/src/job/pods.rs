@@ -1,6 +1,5 @@
 //! Pod accessors used by the Job controller (spec/jobs.md, terminology and 4.7.1).
 
-use crate::ownership::{self, TRACKING_FINALIZER};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::core::v1::{ContainerStatus, Pod},
@@ -8,6 +7,8 @@ use k8s_openapi::{
 };
 pub use piecework_api::pod::{has_terminated, is_ready, phase};
 use piecework_api::{pod::condition, strategy::CONTROLLER_UID_LABELS};
+
+use crate::ownership::{self, TRACKING_FINALIZER};
 
 /// Returns whether the Pod's phase is `Succeeded`.
 pub fn has_succeeded(pod: &Pod) -> bool {
@@ -21,7 +22,10 @@ pub fn is_deleting(pod: &Pod) -> bool {
 
 /// Whether its node did not admit it. The reasons vary, but the kubelet's message has one prefix.
 pub fn was_rejected(pod: &Pod) -> bool {
-    pod.status.as_ref().and_then(|status| status.message.as_deref()).is_some_and(|message| message.starts_with("Pod was rejected"))
+    pod.status
+        .as_ref()
+        .and_then(|status| status.message.as_deref())
+        .is_some_and(|message| message.starts_with("Pod was rejected"))
 }
 
 /// Returns whether the Pod is neither terminated nor being deleted.
@@ -49,7 +53,9 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 pub fn is_settled(pod: &Pod) -> bool {
     let labelled = |owner: &OwnerReference| {
         let labels = pod.metadata.labels.as_ref();
-        labels.is_some_and(|labels| CONTROLLER_UID_LABELS.iter().all(|label| labels.get(*label) == Some(&owner.uid)))
+        labels.is_some_and(|labels| {
+            CONTROLLER_UID_LABELS.iter().all(|label| labels.get(*label) == Some(&owner.uid))
+        })
     };
     has_succeeded(pod)
         && !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)
@@ -68,8 +74,9 @@ pub fn finish_time(pod: &Pod) -> Timestamp {
     // Sidecars end after the main containers; other init containers ended long before.
     let init = status.and_then(|s| s.init_container_statuses.as_deref()).unwrap_or_default();
     let containers = main.iter().chain(init.iter().filter(|status| is_sidecar(pod, &status.name)));
-    let finish_times: Option<Vec<Timestamp>> =
-        containers.map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|time| time.0)).collect();
+    let finish_times: Option<Vec<Timestamp>> = containers
+        .map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|time| time.0))
+        .collect();
     if let Some(latest) = finish_times.and_then(|finish_times| finish_times.into_iter().max()) {
         return latest;
     }
@@ -77,15 +84,19 @@ pub fn finish_time(pod: &Pod) -> Timestamp {
         return at;
     }
     if let Some(at) = pod.metadata.deletion_timestamp.as_ref() {
-        let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or(0));
+        let grace =
+            SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or(0));
         return at.0.saturating_sub(grace).unwrap_or(at.0);
     }
     creation_time(pod)
 }
 
 fn is_sidecar(pod: &Pod, name: &str) -> bool {
-    let containers = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
-    containers.iter().any(|container| container.name == name && piecework_api::pod::is_sidecar(container))
+    let containers =
+        pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
+    containers
+        .iter()
+        .any(|container| container.name == name && piecework_api::pod::is_sidecar(container))
 }
 
 /// Returns the creation time, or the Unix epoch if it is unset.
@@ -96,26 +107,59 @@ pub fn creation_time(pod: &Pod) -> Timestamp {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use serde_json::{Value, json};
+
+    use super::*;
 
     #[test]
     fn finish_time_is_last_container_exit() {
-        let terminated = |name: &str, at: u32| json!({"name": name, "state": {"terminated": {"exitCode": 1, "finishedAt": format!("2026-01-01T00:00:{at:02}Z")}}});
+        let terminated = |name: &str, at: u32| {
+            json!({
+                "name": name,
+                "state": {
+                    "terminated": {
+                        "exitCode": 1,
+                        "finishedAt": format!("2026-01-01T00:00:{at:02}Z"),
+                    },
+                },
+            })
+        };
         // (containers, init containers, expected second). The Pod became unready at second 59.
         let rows = [
             (json!([terminated("main", 10)]), json!([terminated("before", 20)]), 10),
-            (json!([terminated("main", 10), terminated("other", 12)]), json!([terminated("sidecar", 11)]), 12),
+            (
+                json!([terminated("main", 10), terminated("other", 12)]),
+                json!([terminated("sidecar", 11)]),
+                12,
+            ),
             (json!([terminated("main", 10)]), json!([terminated("sidecar", 30)]), 30),
-            (json!([terminated("main", 10)]), json!([{"name": "sidecar", "state": {"running": {}}}]), 59),
+            (
+                json!([terminated("main", 10)]),
+                json!([{"name": "sidecar", "state": {"running": {}}}]),
+                59,
+            ),
         ];
         for (main, init, second) in rows {
             let names = json!([{"name": "before"}, {"name": "sidecar", "restartPolicy": "Always"}]);
-            let ready: Value = json!({"type": "Ready", "status": "False", "lastTransitionTime": "2026-01-01T00:00:59Z"});
-            let pod = json!({"spec": {"containers": [], "initContainers": names},
-                "status": {"conditions": [ready], "containerStatuses": main, "initContainerStatuses": init}});
+            let ready: Value = json!({
+                "type": "Ready",
+                "status": "False",
+                "lastTransitionTime": "2026-01-01T00:00:59Z",
+            });
+            let pod = json!({
+                "spec": {"containers": [], "initContainers": names},
+                "status": {
+                    "conditions": [ready],
+                    "containerStatuses": main,
+                    "initContainerStatuses": init,
+                },
+            });
             let pod: Pod = piecework_codec::from_value(pod).unwrap();
-            assert_eq!(finish_time(&pod).to_string(), format!("2026-01-01T00:00:{second:02}Z"), "{main} {init}");
+            assert_eq!(
+                finish_time(&pod).to_string(),
+                format!("2026-01-01T00:00:{second:02}Z"),
+                "{main} {init}"
+            );
         }
     }
 }

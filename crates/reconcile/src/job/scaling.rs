@@ -1,6 +1,11 @@
 //! Decides which Pods to create or delete to reach a Job's desired parallelism (spec/jobs.md 4.8).
 //! One sync never does both.
 
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+
 use super::{
     backoff,
     index_set::IndexSet,
@@ -10,9 +15,6 @@ use super::{
     pod_summary::PodSummary,
     pods, replacement, suspend,
 };
-use jiff::Timestamp;
-use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use std::collections::BTreeMap;
 
 /// Maximum Pods created or deleted in one sync (spec/jobs.md appendix B).
 pub const MAX_PODS_PER_SYNC: usize = 500;
@@ -81,9 +83,16 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> Changes<'a> {
     let desired = desired_pods(input.spec, active, input.succeeded);
     // With fewer unfinished indexes than Pods, some Pod has an invalid, duplicate or finished index
     // and wastes a slot.
-    let surplus = input.indexes.as_ref().filter(|indexes| indexes.progress.count_unfinished(indexes.active) < active as i64);
+    let surplus = input
+        .indexes
+        .as_ref()
+        .filter(|indexes| indexes.progress.count_unfinished(indexes.active) < active as i64);
     if active > desired || surplus.is_some() {
-        return select_deletions(input.active, surplus.map(|indexes| indexes.progress), active.saturating_sub(desired));
+        return select_deletions(
+            input.active,
+            surplus.map(|indexes| indexes.progress),
+            active.saturating_sub(desired),
+        );
     }
     // With the `Failed` replacement policy, terminating Pods still occupy a slot.
     let terminating = if replacement::only_terminal(input.spec) { input.terminating } else { &[] };
@@ -103,12 +112,21 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> Changes<'a> {
         return Changes { delayed_until: Some(until), ..Changes::default() };
     }
     let Some(indexes) = input.indexes.as_ref() else {
-        return Changes { create: Creations::Identical(batch), truncated: missing > batch, ..Changes::default() };
+        return Changes {
+            create: Creations::Identical(batch),
+            truncated: missing > batch,
+            ..Changes::default()
+        };
     };
     // Back-off is per index, so other indexes can use the slot meanwhile (4.9.2).
-    let (backing_off, delayed_until) =
-        waiting.map(|waiting| per_index::indexes_in_backoff(input.spec, waiting, input.settings, input.now)).unwrap_or_default();
-    let busy = indexes.active.with(terminating.iter().filter_map(|member| member.index).chain(backing_off));
+    let (backing_off, delayed_until) = waiting
+        .map(|waiting| {
+            per_index::indexes_in_backoff(input.spec, waiting, input.settings, input.now)
+        })
+        .unwrap_or_default();
+    let busy = indexes
+        .active
+        .with(terminating.iter().filter_map(|member| member.index).chain(backing_off));
     let create = indexes.progress.pending(&busy, batch);
     let truncated = missing > batch && create.len() == batch;
     Changes { truncated, create: Creations::Indexes(create), delayed_until, ..Changes::default() }
@@ -136,7 +154,11 @@ fn desired_pods(spec: &JobSpec, active: usize, succeeded: i64) -> usize {
 
 /// Selects all Pods with a surplus index if `surplus` is set, then others in removal order until
 /// there are `count`.
-fn select_deletions<'a>(active: &[PodSummary<'a>], surplus: Option<&Progress>, count: usize) -> Changes<'a> {
+fn select_deletions<'a>(
+    active: &[PodSummary<'a>],
+    surplus: Option<&Progress>,
+    count: usize,
+) -> Changes<'a> {
     let mut order = active.to_vec();
     order.sort_by_cached_key(removal_rank);
     let (mut victims, kept) = match surplus {
@@ -157,13 +179,17 @@ fn select_deletions<'a>(active: &[PodSummary<'a>], surplus: Option<&Progress>, c
 /// breaks ties.
 fn removal_rank<'a>(member: &PodSummary<'a>) -> impl Ord + use<'a> {
     let pod = member.pod;
-    let assigned = pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref().is_some_and(|node| !node.is_empty()));
+    let assigned = pod
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.node_name.as_deref().is_some_and(|node| !node.is_empty()));
     let phase = match pods::phase(pod) {
         "Pending" => 0,
         "Running" => 2,
         _ => 1,
     };
-    let ready_since = pods::ready_condition(pod).filter(|(status, _)| *status == "True").map(|(_, since)| since);
+    let ready_since =
+        pods::ready_condition(pod).filter(|(status, _)| *status == "True").map(|(_, since)| since);
     let newest_first = std::cmp::Reverse;
     (
         member.is_tracked(),
@@ -179,9 +205,10 @@ fn removal_rank<'a>(member: &PodSummary<'a>) -> impl Ord + use<'a> {
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::core::v1::PodStatus;
+
     use super::*;
     use crate::{job::memory::TrackedState, ownership::TRACKING_FINALIZER};
-    use k8s_openapi::api::core::v1::PodStatus;
 
     #[test]
     fn computes_desired_pods() {
@@ -198,8 +225,13 @@ mod tests {
             (None, 0, 3, 0, 0),
         ];
         for (completions, parallelism, active, succeeded, desired) in rows {
-            let spec = JobSpec { completions, parallelism: Some(parallelism), ..JobSpec::default() };
-            assert_eq!(desired_pods(&spec, active, succeeded), desired, "{completions:?} {parallelism} {active} {succeeded}");
+            let spec =
+                JobSpec { completions, parallelism: Some(parallelism), ..JobSpec::default() };
+            assert_eq!(
+                desired_pods(&spec, active, succeeded),
+                desired,
+                "{completions:?} {parallelism} {active} {succeeded}"
+            );
         }
     }
 
@@ -208,9 +240,11 @@ mod tests {
         let pod = |name: &str, node: &str, phase: &str, created: i64| {
             let mut pod = Pod::default();
             pod.metadata.uid = Some(name.into());
-            pod.metadata.finalizers = (name != "half removed").then(|| vec![TRACKING_FINALIZER.into()]);
-            pod.metadata.creation_timestamp =
-                Timestamp::from_second(created).ok().map(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time);
+            pod.metadata.finalizers =
+                (name != "half removed").then(|| vec![TRACKING_FINALIZER.into()]);
+            pod.metadata.creation_timestamp = Timestamp::from_second(created)
+                .ok()
+                .map(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time);
             pod.spec.get_or_insert_default().node_name = Some(node.into());
             pod.status = Some(PodStatus { phase: Some(phase.into()), ..PodStatus::default() });
             pod
@@ -223,8 +257,10 @@ mod tests {
             pod("half removed", "n", "Running", 0),
         ];
         let (spec, state) = (JobSpec::default(), TrackedState::default());
-        let members: Vec<PodSummary<'_>> = pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
-        let order: Vec<&str> = select_deletions(&members, None, 5).delete.iter().map(|member| member.uid).collect();
+        let members: Vec<PodSummary<'_>> =
+            pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
+        let order: Vec<&str> =
+            select_deletions(&members, None, 5).delete.iter().map(|member| member.uid).collect();
         assert_eq!(order, ["half removed", "unbound", "pending", "new", "old"]);
     }
 }

@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{test_cluster::TestCluster, *};
-use crate::ownership;
-use crate::ownership::TRACKING_FINALIZER;
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::{test_cluster::TestCluster, *};
+use crate::{ownership, ownership::TRACKING_FINALIZER};
 
 fn seconds_between(earlier: Timestamp, later: Timestamp) -> i64 {
     later.duration_since(earlier).as_secs()
@@ -33,7 +33,10 @@ fn never_more_pods_than_missing_completions() {
     }
     assert_eq!(cluster.max_active, 3);
     assert_eq!(cluster.counts(), (7, 0, 0, 0));
-    assert_eq!(cluster.conditions(), ["SuccessCriteriaMet/CompletionsReached", "Complete/CompletionsReached"]);
+    assert_eq!(
+        cluster.conditions(),
+        ["SuccessCriteriaMet/CompletionsReached", "Complete/CompletionsReached"]
+    );
     let status = cluster.status();
     assert_eq!(status.completion_time, status.conditions.unwrap()[1].last_transition_time);
     assert_eq!(cluster.event_reasons, ["Completed"]);
@@ -61,7 +64,10 @@ fn retries_wait_10_then_20_seconds() {
     assert_eq!(seconds_between(finished[0], cluster.created[1]), 10);
     assert_eq!(seconds_between(finished[1], cluster.created[2]), 20);
     assert_eq!(cluster.counts(), (0, 3, 0, 0));
-    assert_eq!(cluster.conditions(), ["FailureTarget/BackoffLimitExceeded", "Failed/BackoffLimitExceeded"]);
+    assert_eq!(
+        cluster.conditions(),
+        ["FailureTarget/BackoffLimitExceeded", "Failed/BackoffLimitExceeded"]
+    );
     assert_eq!(cluster.status().completion_time, None);
     assert_eq!(cluster.event_reasons, ["BackoffLimitExceeded"]);
     assert_eq!(cluster.pods.len(), 3);
@@ -205,7 +211,8 @@ fn counts_survive_crash_after_any_stage() {
         for _ in 0..60 {
             cluster.observe_all();
             let plan = cluster.plan();
-            let crash_stage = crash_after.filter(|at| (applied..applied + plan.stages.len()).contains(at));
+            let crash_stage =
+                crash_after.filter(|at| (applied..applied + plan.stages.len()).contains(at));
             if let Some(at) = crash_stage {
                 cluster.apply(&plan, at - applied + 1);
                 cluster.crash();
@@ -228,7 +235,11 @@ fn counts_survive_crash_after_any_stage() {
     assert_eq!((counts, created), ((3, 1, 0, 0), 4));
     for crash_after in 0..stages {
         let crashed = script(Some(crash_after));
-        assert_eq!((crashed.0, crashed.1, &crashed.2), (counts, created, &conditions), "crash after stage {crash_after} of {stages}");
+        assert_eq!(
+            (crashed.0, crashed.1, &crashed.2),
+            (counts, created, &conditions),
+            "crash after stage {crash_after} of {stages}"
+        );
     }
 }
 
@@ -316,7 +327,11 @@ fn restart_budget_under_on_failure() {
         cluster.start(&uid);
         cluster.set_restart_count(&uid, restarts);
         cluster.settle();
-        assert_eq!(cluster.conditions() == ["FailureTarget/BackoffLimitExceeded"], fails, "{limit} {restarts}");
+        assert_eq!(
+            cluster.conditions() == ["FailureTarget/BackoffLimitExceeded"],
+            fails,
+            "{limit} {restarts}"
+        );
         assert_eq!(pods::is_deleting(&cluster.pods[&uid]), fails);
     }
 }
@@ -338,7 +353,11 @@ fn a_deleted_pod_is_replaced_at_once_and_resets_the_delay() {
     cluster.delete(&uid);
     assert_eq!(cluster.settle(), None);
     assert_eq!(cluster.state.backoff.failures, 0);
-    assert_eq!(cluster.counts(), (0, 3, 1, 1), "the Pod should be counted and replaced while terminating");
+    assert_eq!(
+        cluster.counts(),
+        (0, 3, 1, 1),
+        "the Pod should be counted and replaced while terminating"
+    );
     cluster.finish_pod(&uid, 143);
     cluster.settle();
     assert_eq!(cluster.counts(), (0, 3, 1, 0));
@@ -396,7 +415,12 @@ fn terminating_job_removes_finalizers_and_creates_no_pods() {
     cluster.settle();
     assert_eq!(cluster.created.len(), 3);
     assert_eq!((cluster.counts().0, cluster.counts().1), (1, 1));
-    assert!(cluster.pods.values().all(|pod| !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)));
+    assert!(
+        cluster
+            .pods
+            .values()
+            .all(|pod| !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER))
+    );
     assert!(!cluster.pods.contains_key(&pods[2]));
 }
 
@@ -414,14 +438,18 @@ fn terminating_job_untracks_pods_it_no_longer_selects() {
     cluster.settle();
     let pod = &cluster.pods[&uid];
     assert!(!ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER));
-    assert!(ownership::controller(&pod.metadata).is_some(), "the garbage collector finds it by its owner");
+    assert!(
+        ownership::controller(&pod.metadata).is_some(),
+        "the garbage collector finds it by its owner"
+    );
     assert_eq!(cluster.created.len(), 1);
 }
 
 /// Worked case 9.
 #[test]
 fn replacement_policy_failed_waits_for_terminal_phase() {
-    let mut cluster = TestCluster::with_job(|spec| spec.pod_replacement_policy = Some("Failed".into()));
+    let mut cluster =
+        TestCluster::with_job(|spec| spec.pod_replacement_policy = Some("Failed".into()));
     cluster.settle();
     let uid = cluster.active().pop().unwrap();
     cluster.start(&uid);
@@ -469,14 +497,18 @@ fn a_resumed_job_keeps_its_failures_and_gets_a_new_deadline() {
 fn with_rule(rule: serde_json::Value) -> TestCluster {
     TestCluster::with_job(|spec| {
         spec.backoff_limit = Some(0);
-        spec.pod_failure_policy = serde_json::from_value(serde_json::json!({ "rules": [rule] })).ok();
+        spec.pod_failure_policy =
+            serde_json::from_value(serde_json::json!({ "rules": [rule] })).ok();
     })
 }
 
 /// Worked case 13.
 #[test]
 fn an_ignored_failure_is_replaced_and_not_counted() {
-    let rule = serde_json::json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
+    let rule = serde_json::json!({
+        "action": "Ignore",
+        "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}],
+    });
     for (disrupted, counts) in [(true, (0, 0, 1, 0)), (false, (0, 1, 0, 0))] {
         let mut cluster = with_rule(rule.clone());
         cluster.settle();
@@ -485,8 +517,11 @@ fn an_ignored_failure_is_replaced_and_not_counted() {
         cluster.finish_pod(&uid, 137);
         let mut pod = cluster.pods[&uid].clone();
         if disrupted {
-            let target =
-                k8s_openapi::api::core::v1::PodCondition { type_: "DisruptionTarget".into(), status: "True".into(), ..Default::default() };
+            let target = k8s_openapi::api::core::v1::PodCondition {
+                type_: "DisruptionTarget".into(),
+                status: "True".into(),
+                ..Default::default()
+            };
             pod.status.as_mut().unwrap().conditions = Some(vec![target]);
         }
         cluster.put(&uid, pod);
@@ -499,7 +534,10 @@ fn an_ignored_failure_is_replaced_and_not_counted() {
         if disrupted {
             cluster.finish_all_pods(0);
             cluster.settle();
-            assert_eq!((cluster.counts(), cluster.conditions()[1].as_str()), ((1, 0, 0, 0), "Complete/CompletionsReached"));
+            assert_eq!(
+                (cluster.counts(), cluster.conditions()[1].as_str()),
+                ((1, 0, 0, 0), "Complete/CompletionsReached")
+            );
         } else {
             assert_eq!(cluster.conditions()[1], "Failed/BackoffLimitExceeded");
         }
@@ -508,7 +546,9 @@ fn an_ignored_failure_is_replaced_and_not_counted() {
 
 #[test]
 fn fail_job_rule_fails_job() {
-    let mut cluster = with_rule(serde_json::json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}));
+    let mut cluster = with_rule(
+        serde_json::json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}),
+    );
     cluster.change_spec(|spec| {
         spec.backoff_limit = Some(6);
         spec.parallelism = Some(2);
@@ -554,7 +594,10 @@ fn suspended_job_gets_start_time_on_failure() {
     cluster.delete(&uid);
     cluster.change_spec(|spec| spec.suspend = Some(true));
     cluster.settle();
-    assert_eq!((cluster.status().start_time, cluster.conditions()), (None, vec!["Suspended/JobSuspended".to_owned()]));
+    assert_eq!(
+        (cluster.status().start_time, cluster.conditions()),
+        (None, vec!["Suspended/JobSuspended".to_owned()])
+    );
     cluster.finish_pod(&uid, 1);
     cluster.settle();
     assert_eq!(cluster.conditions()[2], "Failed/BackoffLimitExceeded");
@@ -564,10 +607,13 @@ fn suspended_job_gets_start_time_on_failure() {
 /// The Pod fails before it appears in the status, so only the back-off record changes.
 #[test]
 fn an_ignored_failure_lengthens_the_delay_even_if_the_status_does_not_change() {
-    let mut cluster = with_rule(serde_json::json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}));
+    let mut cluster = with_rule(
+        serde_json::json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}),
+    );
     cluster.observe_all();
     let plan = cluster.plan();
-    let creation = plan.stages.iter().position(|stage| matches!(stage, Stage::CreatePods(_))).unwrap();
+    let creation =
+        plan.stages.iter().position(|stage| matches!(stage, Stage::CreatePods(_))).unwrap();
     cluster.apply(&plan, creation + 1);
     cluster.finish_all_pods(7);
     for seconds in [10, 20] {

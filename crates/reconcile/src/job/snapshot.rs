@@ -1,5 +1,9 @@
 //! The state of a Job's Pods and counters at the start of a sync (spec/jobs.md 4.5).
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::Pod;
+
 use super::{
     backoff,
     failure_policy::{self, Verdict},
@@ -12,8 +16,6 @@ use super::{
     sync::JobSync,
 };
 use crate::ownership;
-use k8s_openapi::api::core::v1::Pod;
-use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Snapshot<'a> {
     pub active: Vec<PodSummary<'a>>,
@@ -36,33 +38,59 @@ pub(super) struct Snapshot<'a> {
 impl<'a> Snapshot<'a> {
     pub fn new(sync: &JobSync<'a>) -> Self {
         let tally = &sync.tally;
-        let in_state = |state| -> Vec<PodSummary<'a>> { sync.owned.iter().copied().filter(|member| member.state == state).collect() };
+        let in_state = |state| -> Vec<PodSummary<'a>> {
+            sync.owned.iter().copied().filter(|member| member.state == state).collect()
+        };
         let (active, terminating) = (in_state(State::Active), in_state(State::Terminating));
         let recorded_uids = tally.uncounted_uids();
-        let uncounted = pod_summary::sorted(sync.owned.iter().copied().filter(PodSummary::is_uncounted));
+        let uncounted =
+            pod_summary::sorted(sync.owned.iter().copied().filter(PodSummary::is_uncounted));
         let ending = outcome::from_conditions(&sync.status).is_some();
-        let progress = tally.progress.as_ref().map(|stored| stored.with_pods(sync.spec, &uncounted, &tally.uncounted_failed, ending));
-        let fresh = uncounted.iter().filter(|member| !recorded_uids.contains(member.uid) && (progress.is_none() || member.index.is_some()));
+        let progress = tally
+            .progress
+            .as_ref()
+            .map(|stored| stored.with_pods(sync.spec, &uncounted, &tally.uncounted_failed, ending));
+        let fresh = uncounted.iter().filter(|member| {
+            !recorded_uids.contains(member.uid) && (progress.is_none() || member.index.is_some())
+        });
         // Indexed successes are recorded by index. Treating one as new while its finalizer remains
         // would reset the back-off on every sync.
         let is_recorded = |member: &PodSummary<'_>| {
             let stored = tally.progress.as_ref().zip(member.index);
-            pods::has_succeeded(member.pod) && stored.is_some_and(|(stored, index)| stored.completed.contains(index))
+            pods::has_succeeded(member.pod)
+                && stored.is_some_and(|(stored, index)| stored.completed.contains(index))
         };
         let fresh = fresh.filter(|member| !is_recorded(member));
-        let (mut new_failed, new_succeeded): (Vec<&Pod>, Vec<&Pod>) = fresh.map(|member| member.pod).partition(|pod| !pods::has_succeeded(pod));
+        let (mut new_failed, new_succeeded): (Vec<&Pod>, Vec<&Pod>) =
+            fresh.map(|member| member.pod).partition(|pod| !pods::has_succeeded(pod));
         let succeeded = match &progress {
             Some(progress) => progress.completed.len(),
-            None => tally.succeeded + (new_succeeded.len() + tally.uncounted_succeeded.len()) as i64,
+            None => {
+                tally.succeeded + (new_succeeded.len() + tally.uncounted_succeeded.len()) as i64
+            }
         };
-        let ignored = new_failed.iter().filter(|pod| failure_policy::evaluate(sync.spec, pod) == Verdict::Ignore);
-        let ignored: BTreeSet<String> = ignored.map(|pod| ownership::uid(&pod.metadata).to_owned()).collect();
-        let failed = tally.failed + (new_failed.len() - ignored.len() + tally.uncounted_failed.len()) as i64;
+        let ignored = new_failed
+            .iter()
+            .filter(|pod| failure_policy::evaluate(sync.spec, pod) == Verdict::Ignore);
+        let ignored: BTreeSet<String> =
+            ignored.map(|pod| ownership::uid(&pod.metadata).to_owned()).collect();
+        let failed =
+            tally.failed + (new_failed.len() - ignored.len() + tally.uncounted_failed.len()) as i64;
         let backoff = match sync.spec.backoff_limit_per_index {
             None => {
-                new_failed.retain(|pod| !sync.state.backoff.ignored.contains(ownership::uid(&pod.metadata)));
+                new_failed.retain(|pod| {
+                    !sync.state.backoff.ignored.contains(ownership::uid(&pod.metadata))
+                });
                 new_failed.retain(|pod| !failure_policy::is_ignored_disruption(sync.spec, pod));
-                BackoffRecord { ignored, ..backoff::next_record(&sync.state.backoff, &new_failed, &new_succeeded, sync.now) }
+                BackoffRecord {
+                    ignored,
+                    ..backoff::next_record(
+                        &sync.state.backoff,
+                        &new_failed,
+                        &new_succeeded,
+                        sync.now,
+                    )
+                }
             }
             // Per-index back-off is tracked in Pod annotations (4.7.4).
             Some(_) => sync.state.backoff.clone(),
@@ -74,7 +102,18 @@ impl<'a> Snapshot<'a> {
             }
             _ => None,
         };
-        Snapshot { active, terminating, recorded_uids, uncounted, progress, succeeded, failed, backoff, active_indexes, waiting }
+        Snapshot {
+            active,
+            terminating,
+            recorded_uids,
+            uncounted,
+            progress,
+            succeeded,
+            failed,
+            backoff,
+            active_indexes,
+            waiting,
+        }
     }
 }
 
@@ -84,22 +123,34 @@ mod tests {
 
     #[test]
     fn ignored_failure_with_stuck_finalizer_counts_once() {
-        let policy = serde_json::json!({"rules": [{"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}]});
-        let mut cluster = TestCluster::with_job(|spec| spec.pod_failure_policy = serde_json::from_value(policy).ok());
+        let policy = serde_json::json!({
+            "rules": [{"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}],
+        });
+        let mut cluster = TestCluster::with_job(|spec| {
+            spec.pod_failure_policy = serde_json::from_value(policy).ok()
+        });
         cluster.settle();
         cluster.finish_all_pods(7);
         for _ in 0..3 {
             cluster.observe_all();
             let plan = cluster.plan();
-            cluster.apply(&plan, plan.stages.iter().take_while(|stage| !matches!(stage, Stage::RemoveFinalizers(_))).count());
+            cluster.apply(
+                &plan,
+                plan.stages
+                    .iter()
+                    .take_while(|stage| !matches!(stage, Stage::RemoveFinalizers(_)))
+                    .count(),
+            );
         }
         assert_eq!(cluster.state.backoff.failures, 1);
     }
 
     #[test]
     fn success_with_stuck_finalizer_does_not_reset_later_backoff() {
-        let mut cluster =
-            TestCluster::with_job(|spec| (spec.completions, spec.parallelism, spec.completion_mode) = (Some(2), Some(2), Some("Indexed".into())));
+        let mut cluster = TestCluster::with_job(|spec| {
+            (spec.completions, spec.parallelism, spec.completion_mode) =
+                (Some(2), Some(2), Some("Indexed".into()))
+        });
         cluster.settle();
         for (index, code) in [(0, 0), (1, 1)] {
             cluster.advance(1);
@@ -108,8 +159,17 @@ mod tests {
             for _ in 0..3 {
                 cluster.observe_all();
                 let plan = cluster.plan();
-                assert!(!plan.stages.iter().any(|stage| matches!(stage, Stage::CreatePods(_))), "{plan:?}");
-                cluster.apply(&plan, plan.stages.iter().take_while(|stage| !matches!(stage, Stage::RemoveFinalizers(_))).count());
+                assert!(
+                    !plan.stages.iter().any(|stage| matches!(stage, Stage::CreatePods(_))),
+                    "{plan:?}"
+                );
+                cluster.apply(
+                    &plan,
+                    plan.stages
+                        .iter()
+                        .take_while(|stage| !matches!(stage, Stage::RemoveFinalizers(_)))
+                        .count(),
+                );
             }
         }
     }

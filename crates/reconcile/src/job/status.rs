@@ -1,14 +1,21 @@
 //! Normalizes and compares Job statuses to avoid no-op writes (spec/jobs.md 3.1, 4.10).
 
-use super::{memory::BackoffRecord, plan::Plan};
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
+
+use super::{memory::BackoffRecord, plan::Plan};
 
 /// The stored status after the stages planned so far.
 pub struct PlannedStatus(pub JobStatus);
 
 impl PlannedStatus {
     /// Plans a write if `status` differs from the planned status.
-    pub fn write_if_changed(&mut self, plan: &mut Plan, status: &JobStatus, backoff: &BackoffRecord, terminal: bool) {
+    pub fn write_if_changed(
+        &mut self,
+        plan: &mut Plan,
+        status: &JobStatus,
+        backoff: &BackoffRecord,
+        terminal: bool,
+    ) {
         if self.0 != *status {
             self.0 = status.clone();
             plan.write(status, backoff, terminal);
@@ -19,8 +26,18 @@ impl PlannedStatus {
 /// Returns the status without the fields that a later sync can recompute: live Pod counts and the
 /// start time.
 pub fn without_derived_fields(status: &JobStatus) -> JobStatus {
-    let uncounted = status.uncounted_terminated_pods.clone().filter(|lists| *lists != UncountedTerminatedPods::default());
-    JobStatus { active: None, ready: None, terminating: None, start_time: None, uncounted_terminated_pods: uncounted, ..status.clone() }
+    let uncounted = status
+        .uncounted_terminated_pods
+        .clone()
+        .filter(|lists| *lists != UncountedTerminatedPods::default());
+    JobStatus {
+        active: None,
+        ready: None,
+        terminating: None,
+        start_time: None,
+        uncounted_terminated_pods: uncounted,
+        ..status.clone()
+    }
 }
 
 /// Converts zero counters and empty lists to `None`.

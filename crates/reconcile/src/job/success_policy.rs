@@ -1,12 +1,14 @@
 //! Evaluates the success policy, which lets an Indexed Job complete early (spec/jobs.md 4.9.4).
 
-use super::{index_set::IndexSet, indexed::Progress};
 use k8s_openapi::api::batch::v1::{JobSpec, SuccessPolicyRule};
+
+use super::{index_set::IndexSet, indexed::Progress};
 
 /// Returns the index of the first satisfied rule. No rule matches until an index has completed.
 pub fn find_matching_rule(spec: &JobSpec, progress: &Progress) -> Option<usize> {
     let rules = &spec.success_policy.as_ref()?.rules;
-    (!progress.completed.is_empty()).then(|| rules.iter().position(|rule| is_satisfied(rule, progress)))?
+    (!progress.completed.is_empty())
+        .then(|| rules.iter().position(|rule| is_satisfied(rule, progress)))?
 }
 
 fn is_satisfied(rule: &SuccessPolicyRule, progress: &Progress) -> bool {
@@ -26,8 +28,9 @@ fn is_satisfied(rule: &SuccessPolicyRule, progress: &Progress) -> bool {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn finds_first_satisfied_rule() {
@@ -50,10 +53,13 @@ mod tests {
             (json!([{"succeededIndexes": "", "succeededCount": 1}]), "0-5", None),
         ];
         for (rules, completed, expected) in rows {
-            let spec: JobSpec =
-                piecework_codec::from_value(json!({"completionMode": "Indexed", "completions": 6, "successPolicy": {"rules": rules},
-                "template": {}}))
-                .unwrap();
+            let spec: JobSpec = piecework_codec::from_value(json!({
+                "completionMode": "Indexed",
+                "completions": 6,
+                "successPolicy": {"rules": rules},
+                "template": {},
+            }))
+            .unwrap();
             let mut progress = Progress::from_status(&spec, &Default::default()).unwrap();
             progress.completed = IndexSet::parse(completed, 6);
             assert_eq!(find_matching_rule(&spec, &progress), expected, "{rules} {completed}");

@@ -1,8 +1,9 @@
 //! Detects unsupported Job fields, so that the Job is skipped and reported instead of silently
 //! misbehaving.
 
-use super::plan::Problem;
 use k8s_openapi::api::batch::v1::JobSpec;
+
+use super::plan::Problem;
 
 /// Returns one problem for each unsupported field that is set.
 pub fn problems(spec: &JobSpec) -> Vec<Problem> {
@@ -12,6 +13,9 @@ pub fn problems(spec: &JobSpec) -> Vec<Problem> {
     }
     fields
         .into_iter()
-        .map(|field| Problem { field: field.into(), message: format!("{field}: this version of the Job controller does not implement it") })
+        .map(|field| Problem {
+            field: field.into(),
+            message: format!("{field}: this version of the Job controller does not implement it"),
+        })
         .collect()
 }

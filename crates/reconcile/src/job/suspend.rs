@@ -1,7 +1,6 @@
 //! Updates a Job's condition and start time on suspend and resume (spec/jobs.md 4.11). Pods are
 //! deleted by `scaling`.
 
-use super::conditions;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::batch::v1::{JobSpec, JobStatus},
@@ -9,15 +8,28 @@ use k8s_openapi::{
 };
 use piecework_api::time::whole_seconds;
 
+use super::conditions;
+
 /// Returns whether `spec.suspend` is true.
 pub fn is_suspended(spec: &JobSpec) -> bool {
     spec.suspend == Some(true)
 }
 
 /// Sets the Suspended condition; returns (reason, message) of the Event when it changed.
-pub fn update(spec: &JobSpec, status: &mut JobStatus, now: Timestamp) -> Option<(&'static str, &'static str)> {
+pub fn update(
+    spec: &JobSpec,
+    status: &mut JobStatus,
+    now: Timestamp,
+) -> Option<(&'static str, &'static str)> {
     if is_suspended(spec) {
-        let changed = conditions::set(status, conditions::SUSPENDED, "True", "JobSuspended", "Job suspended", now);
+        let changed = conditions::set(
+            status,
+            conditions::SUSPENDED,
+            "True",
+            "JobSuspended",
+            "Job suspended",
+            now,
+        );
         // Another controller may have left the start time set. Some API servers reject replacing it
         // on resume.
         status.start_time = None;
@@ -40,9 +52,20 @@ mod tests {
     fn only_a_job_that_was_suspended_is_resumed() {
         for (value, is_resumed) in [("True", true), ("False", false), ("Unknown", false)] {
             let mut status = JobStatus::default();
-            conditions::set(&mut status, conditions::SUSPENDED, value, "OtherReason", "", Timestamp::UNIX_EPOCH);
+            conditions::set(
+                &mut status,
+                conditions::SUSPENDED,
+                value,
+                "OtherReason",
+                "",
+                Timestamp::UNIX_EPOCH,
+            );
             let event = update(&JobSpec::default(), &mut status, Timestamp::UNIX_EPOCH);
-            assert_eq!((event.is_some(), status.start_time.is_some()), (is_resumed, is_resumed), "{value}");
+            assert_eq!(
+                (event.is_some(), status.start_time.is_some()),
+                (is_resumed, is_resumed),
+                "{value}"
+            );
         }
     }
 
@@ -51,9 +74,21 @@ mod tests {
     #[test]
     fn a_job_that_another_controller_suspended_loses_its_start_time() {
         let spec = JobSpec { suspend: Some(true), ..JobSpec::default() };
-        let mut status = JobStatus { start_time: Some(Time(Timestamp::UNIX_EPOCH)), ..JobStatus::default() };
-        conditions::set(&mut status, conditions::SUSPENDED, "True", "JobSuspended", "Job suspended", Timestamp::UNIX_EPOCH);
-        assert_eq!(update(&spec, &mut status, Timestamp::UNIX_EPOCH), None, "an unchanged condition emits no Event");
+        let mut status =
+            JobStatus { start_time: Some(Time(Timestamp::UNIX_EPOCH)), ..JobStatus::default() };
+        conditions::set(
+            &mut status,
+            conditions::SUSPENDED,
+            "True",
+            "JobSuspended",
+            "Job suspended",
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(
+            update(&spec, &mut status, Timestamp::UNIX_EPOCH),
+            None,
+            "an unchanged condition emits no Event"
+        );
         assert_eq!(status.start_time, None);
     }
 }

@@ -4,8 +4,20 @@
 //! A Pod is always recorded in the status before it is counted, and a failure before its
 //! replacement is created.
 
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::{
+        batch::v1::{Job, JobSpec, JobStatus},
+        core::v1::Pod,
+    },
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use piecework_api::time::whole_seconds;
+
 use super::{
-    TrackedState, Plan, Stage, backoff, coalescing, count,
+    Plan, Stage, TrackedState, backoff, coalescing, count,
     count::Tally,
     creation,
     outcome::{self, Outcome},
@@ -16,16 +28,6 @@ use super::{
     suspend,
 };
 use crate::ownership;
-use jiff::Timestamp;
-use k8s_openapi::{
-    api::{
-        batch::v1::{Job, JobSpec, JobStatus},
-        core::v1::Pod,
-    },
-    apimachinery::pkg::apis::meta::v1::Time,
-};
-use piecework_api::time::whole_seconds;
-use std::collections::BTreeSet;
 
 pub(super) struct JobSync<'a> {
     job: &'a Job,
@@ -67,11 +69,20 @@ struct Decision {
 }
 
 impl<'a> JobSync<'a> {
-    pub fn new(job: &'a Job, spec: &'a JobSpec, owned: &'a [PodSummary<'a>], state: &'a TrackedState, now: Timestamp, plan: Plan) -> Self {
+    pub fn new(
+        job: &'a Job,
+        spec: &'a JobSpec,
+        owned: &'a [PodSummary<'a>],
+        state: &'a TrackedState,
+        now: Timestamp,
+        plan: Plan,
+    ) -> Self {
         let stored = status::normalize(job.status.clone().unwrap_or_default());
         let mut status = stored.clone();
         if status.start_time.is_none() && !suspend::is_suspended(spec) {
-            status.start_time = Some(Time(whole_seconds(state.status_deferred_since.map_or(now, |since| since.min(now)))));
+            status.start_time = Some(Time(whole_seconds(
+                state.status_deferred_since.map_or(now, |since| since.min(now)),
+            )));
         }
         let count = |pod_state| owned.iter().filter(|member| member.state == pod_state).count();
         JobSync {
@@ -96,14 +107,23 @@ impl<'a> JobSync<'a> {
 
     pub fn run(mut self) -> Plan {
         let snapshot = Snapshot::new(&self);
-        let decided = outcome::decide(self.spec, &self.status, self.owned, snapshot.failed, snapshot.progress.as_ref(), self.now);
+        let decided = outcome::decide(
+            self.spec,
+            &self.status,
+            self.owned,
+            snapshot.failed,
+            snapshot.progress.as_ref(),
+            self.now,
+        );
         let decision = match decided {
             Some(outcome) => self.stop_pods(&snapshot, outcome),
             None => self.continue_job(&snapshot),
         };
         if let Some(until) = self.status_deferred_until(&snapshot, &decision) {
             self.plan.requeue(until);
-            self.plan.stages.extend((!decision.creations.is_empty()).then_some(Stage::CreatePods(decision.creations)));
+            self.plan.stages.extend(
+                (!decision.creations.is_empty()).then_some(Stage::CreatePods(decision.creations)),
+            );
             return self.plan;
         }
         let all_counted = self.count(&snapshot, &decision);
@@ -112,13 +132,27 @@ impl<'a> JobSync<'a> {
     }
 
     /// A status write can only be deferred if the sync does nothing but create Pods.
-    fn status_deferred_until(&self, snapshot: &Snapshot<'a>, decision: &Decision) -> Option<Timestamp> {
-        if decision.outcome.is_some() || decision.event.is_some() || self.deleting || !self.plan.stages.is_empty() {
+    fn status_deferred_until(
+        &self,
+        snapshot: &Snapshot<'a>,
+        decision: &Decision,
+    ) -> Option<Timestamp> {
+        if decision.outcome.is_some()
+            || decision.event.is_some()
+            || self.deleting
+            || !self.plan.stages.is_empty()
+        {
             None
         } else if self.planned_status.0 == JobStatus::default() {
-            coalescing::defer_first_status_until(self.owned, !decision.creations.is_empty(), self.state, self.now)
+            coalescing::defer_first_status_until(
+                self.owned,
+                !decision.creations.is_empty(),
+                self.state,
+                self.now,
+            )
         } else {
-            coalescing::defer_counting_until(snapshot, &self.status, self.state, self.now).filter(|_| self.status == self.planned_status.0)
+            coalescing::defer_counting_until(snapshot, &self.status, self.state, self.now)
+                .filter(|_| self.status == self.planned_status.0)
         }
     }
 
@@ -134,7 +168,12 @@ impl<'a> JobSync<'a> {
             if let Some(progress) = &snapshot.progress {
                 progress.write_failed(&mut interim_status);
             }
-            self.planned_status.write_if_changed(&mut self.plan, &interim_status, &self.state.backoff, false);
+            self.planned_status.write_if_changed(
+                &mut self.plan,
+                &interim_status,
+                &self.state.backoff,
+                false,
+            );
         }
         self.delete(&pod_summary::sorted(snapshot.active.iter().copied()), false);
         Decision { outcome: Some(outcome), ..Decision::default() }
@@ -146,9 +185,12 @@ impl<'a> JobSync<'a> {
         let mut decision = if self.deleting { Decision::default() } else { self.scale(snapshot) };
         let done = match self.spec.completions {
             None => snapshot.succeeded > 0 && self.live.active == 0,
-            Some(completions) => snapshot.succeeded >= i64::from(completions) && self.live.active == 0,
+            Some(completions) => {
+                snapshot.succeeded >= i64::from(completions) && self.live.active == 0
+            }
         };
-        // A work queue that is paused or still has Pods to create is not done; creations are empty after a success.
+        // A work queue that is paused or still has Pods to create is not done; creations are empty
+        // after a success.
         if done && decision.creations.is_empty() {
             decision.outcome = Some(Outcome::completions_reached());
             return decision;
@@ -191,7 +233,12 @@ impl<'a> JobSync<'a> {
             self.plan.requeue(self.now);
         }
         Decision {
-            creations: creation::build_pods(self.job, &changes.create, snapshot.waiting.as_ref(), self.owned),
+            creations: creation::build_pods(
+                self.job,
+                &changes.create,
+                snapshot.waiting.as_ref(),
+                self.owned,
+            ),
             surplus_uids: surplus.iter().map(|member| member.uid.to_owned()).collect(),
             ..Decision::default()
         }
@@ -200,8 +247,13 @@ impl<'a> JobSync<'a> {
     /// Counts recorded Pods whose finalizer is gone, then newly finished ones (4.10). Returns
     /// `false` if the batch limit was reached.
     fn count(&mut self, snapshot: &Snapshot<'a>, decision: &Decision) -> bool {
-        let tracked = |member: &PodSummary<'_>| !decision.surplus_uids.contains(member.uid) && member.is_tracked();
-        let recorded_pods = self.owned.iter().filter(|member| snapshot.recorded_uids.contains(member.uid) && tracked(member));
+        let tracked = |member: &PodSummary<'_>| {
+            !decision.surplus_uids.contains(member.uid) && member.is_tracked()
+        };
+        let recorded_pods = self
+            .owned
+            .iter()
+            .filter(|member| snapshot.recorded_uids.contains(member.uid) && tracked(member));
         let still_tracked: BTreeSet<&str> = recorded_pods.map(|member| member.uid).collect();
         self.tally.flush(|uid| still_tracked.contains(uid));
         if let (Some(stored), Some(progress)) = (self.tally.progress.as_mut(), &snapshot.progress) {
@@ -212,10 +264,21 @@ impl<'a> JobSync<'a> {
         let candidates = if self.deleting || decision.outcome.is_some() {
             pod_summary::sorted(self.owned.iter().copied().filter(tracked))
         } else {
-            let waiting: BTreeSet<&str> = snapshot.waiting.iter().flatten().map(|(_, pod)| ownership::uid(&pod.metadata)).collect();
-            snapshot.uncounted.iter().copied().filter(|member| !waiting.contains(member.uid)).collect()
+            let waiting: BTreeSet<&str> = snapshot
+                .waiting
+                .iter()
+                .flatten()
+                .map(|(_, pod)| ownership::uid(&pod.metadata))
+                .collect();
+            snapshot
+                .uncounted
+                .iter()
+                .copied()
+                .filter(|member| !waiting.contains(member.uid))
+                .collect()
         };
-        let recorded = count::record_pods(&mut self.tally, &candidates, self.spec, decision.outcome.as_ref());
+        let recorded =
+            count::record_pods(&mut self.tally, &candidates, self.spec, decision.outcome.as_ref());
         if recorded.limited {
             self.plan.requeue(self.now);
         }
@@ -230,9 +293,15 @@ impl<'a> JobSync<'a> {
                 // record before the finalizer is removed.
                 self.plan.write(&self.status, &snapshot.backoff, false);
             }
-            self.planned_status.write_if_changed(&mut self.plan, &self.status, &snapshot.backoff, false);
+            self.planned_status.write_if_changed(
+                &mut self.plan,
+                &self.status,
+                &snapshot.backoff,
+                false,
+            );
             self.recorded = true;
-            let untracked: BTreeSet<&str> = recorded.untrack.iter().map(|pod| pod.uid.as_str()).collect();
+            let untracked: BTreeSet<&str> =
+                recorded.untrack.iter().map(|pod| pod.uid.as_str()).collect();
             self.tally.flush(|uid| !untracked.contains(uid));
             self.tally.write(&mut self.status);
             self.plan.stages.push(Stage::RemoveFinalizers(recorded.untrack));
@@ -242,7 +311,10 @@ impl<'a> JobSync<'a> {
 
     /// Plans the status write, Events and Pod creations.
     fn write(&mut self, snapshot: &Snapshot<'a>, decision: Decision, all_counted: bool) {
-        let is_drained = all_counted && self.tally.uncounted() == 0 && self.live.terminating == 0 && self.live.active == 0;
+        let is_drained = all_counted
+            && self.tally.uncounted() == 0
+            && self.live.terminating == 0
+            && self.live.active == 0;
         let terminal = decision.outcome.filter(|_| is_drained);
         if let Some(outcome) = &terminal {
             outcome.finish(&mut self.status, self.now);
@@ -250,9 +322,16 @@ impl<'a> JobSync<'a> {
         // Write before creating Pods only if something could be lost, or if creation was rejected
         // (by a quota, say) and the later write may never happen.
         let creates = !decision.creations.is_empty();
-        let has_unsaved_changes = !self.recorded && status::without_derived_fields(&self.planned_status.0) != status::without_derived_fields(&self.status);
+        let has_unsaved_changes = !self.recorded
+            && status::without_derived_fields(&self.planned_status.0)
+                != status::without_derived_fields(&self.status);
         if !creates || self.state.creation_rejected || has_unsaved_changes {
-            self.planned_status.write_if_changed(&mut self.plan, &self.status, &snapshot.backoff, terminal.is_some());
+            self.planned_status.write_if_changed(
+                &mut self.plan,
+                &self.status,
+                &snapshot.backoff,
+                terminal.is_some(),
+            );
         }
         if let Some(outcome) = &terminal {
             self.push_terminal_events(outcome);
@@ -264,7 +343,12 @@ impl<'a> JobSync<'a> {
             self.live.active += decision.creations.len();
             self.plan.stages.push(Stage::CreatePods(decision.creations));
             self.update_live_counts();
-            self.planned_status.write_if_changed(&mut self.plan, &self.status, &snapshot.backoff, false);
+            self.planned_status.write_if_changed(
+                &mut self.plan,
+                &self.status,
+                &snapshot.backoff,
+                false,
+            );
         }
     }
 
@@ -275,7 +359,9 @@ impl<'a> JobSync<'a> {
         self.live.active -= victims.len();
         self.live.ready -= victims.iter().filter(|member| member.ready).count();
         self.live.terminating += victims.len();
-        self.plan.stages.push(Stage::DeletePods { pods: pod_summary::references(victims), uncounted });
+        self.plan
+            .stages
+            .push(Stage::DeletePods { pods: pod_summary::references(victims), uncounted });
     }
 
     fn update_live_counts(&mut self) {
@@ -288,8 +374,16 @@ impl<'a> JobSync<'a> {
         match outcome {
             Outcome::Failure { reason, message } => self.plan.push_event(true, reason, message),
             Outcome::Success { .. } => {
-                if self.spec.completions.is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions) {
-                    self.plan.push_event(true, "TooManySucceededPods", "Too many succeeded pods running after completion count reached");
+                if self
+                    .spec
+                    .completions
+                    .is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions)
+                {
+                    self.plan.push_event(
+                        true,
+                        "TooManySucceededPods",
+                        "Too many succeeded pods running after completion count reached",
+                    );
                 }
                 self.plan.push_event(false, "Completed", "Job completed");
             }

@@ -1,11 +1,12 @@
 //! Builds Pods from a Job's template (spec/jobs.md 4.13).
 
-use super::claim::owner_reference;
-use crate::ownership::{self, TRACKING_FINALIZER};
 use k8s_openapi::{
     api::{batch::v1::Job, core::v1::Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+
+use super::claim::owner_reference;
+use crate::ownership::{self, TRACKING_FINALIZER};
 
 /// Maximum length of `generateName`, which is a DNS subdomain.
 const GENERATE_NAME_LIMIT: usize = 253;
@@ -22,7 +23,10 @@ pub const NAME_PREFIX_LIMIT: usize = 58;
 /// Builds a Pod with `generateName`, an owner reference and the tracking finalizer. Returns `None`
 /// if the Job has no spec.
 pub fn build_pod(job: &Job) -> Option<Pod> {
-    debug_assert!(!ownership::uid(&job.metadata).is_empty(), "the owner reference needs the Job's UID");
+    debug_assert!(
+        !ownership::uid(&job.metadata).is_empty(),
+        "the owner reference needs the Job's UID"
+    );
     let template = &job.spec.as_ref()?.template;
     let meta = template.metadata.clone().unwrap_or_default();
     let mut finalizers = meta.finalizers.unwrap_or_default();
@@ -43,7 +47,8 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
 
 /// Returns `name + tail`, truncating `name` to fit [`NAME_PREFIX_LIMIT`].
 pub fn prefix(name: &str, tail: &str) -> String {
-    let truncated: String = name.chars().take(NAME_PREFIX_LIMIT.saturating_sub(tail.len())).collect();
+    let truncated: String =
+        name.chars().take(NAME_PREFIX_LIMIT.saturating_sub(tail.len())).collect();
     format!("{truncated}{tail}")
 }
 
@@ -64,7 +69,9 @@ mod tests {
         // Try a dot at every position, including the truncation boundary.
         for length in [1, 57, 58, 59, 60, 252, 253] {
             for dot in 1..length.min(64) {
-                let job: String = (0..length).map(|index| if index == dot && dot + 1 < length { '.' } else { 'a' }).collect();
+                let job: String = (0..length)
+                    .map(|index| if index == dot && dot + 1 < length { '.' } else { 'a' })
+                    .collect();
                 let name = piecework_api::names::generate(&generate_name_for(&job), [0; 5]);
                 let errors = piecework_api::names::dns_subdomain(&name);
                 assert!(errors.is_empty(), "{job}: {name}: {errors:?}");

@@ -5,19 +5,22 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{failure_policy::Verdict, plan::Stage, *};
-use crate::ownership;
-use crate::ownership::TRACKING_FINALIZER;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
 use jiff::SignedDuration;
-use k8s_openapi::api::batch::v1::JobSpec;
-use k8s_openapi::api::batch::v1::JobStatus;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::{
-    api::core::v1::{ContainerState, ContainerStateTerminated, ContainerStatus, PodCondition, PodSpec, PodStatus, PodTemplateSpec},
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
+    api::{
+        batch::v1::{JobSpec, JobStatus},
+        core::v1::{
+            ContainerState, ContainerStateTerminated, ContainerStatus, PodCondition, PodSpec,
+            PodStatus, PodTemplateSpec,
+        },
+    },
+    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time},
 };
-use std::collections::BTreeSet;
-use std::collections::{BTreeMap, VecDeque};
+
+use super::{failure_policy::Verdict, plan::Stage, *};
+use crate::{ownership, ownership::TRACKING_FINALIZER};
 
 pub const GRACE_PERIOD_SECONDS: i64 = 30;
 
@@ -53,7 +56,10 @@ impl TestCluster {
             parallelism: Some(1),
             completions: Some(1),
             backoff_limit: Some(6),
-            selector: Some(LabelSelector { match_labels: Some(labels.clone()), ..LabelSelector::default() }),
+            selector: Some(LabelSelector {
+                match_labels: Some(labels.clone()),
+                ..LabelSelector::default()
+            }),
             template: PodTemplateSpec {
                 metadata: Some(ObjectMeta { labels: Some(labels), ..ObjectMeta::default() }),
                 spec: Some(PodSpec { restart_policy: Some("Never".into()), ..PodSpec::default() }),
@@ -98,7 +104,12 @@ impl TestCluster {
     /// (succeeded, failed, active, terminating)
     pub fn counts(&self) -> (i32, i32, i32, i32) {
         let status = self.status();
-        (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0), status.active.unwrap_or(0), status.terminating.unwrap_or(0))
+        (
+            status.succeeded.unwrap_or(0),
+            status.failed.unwrap_or(0),
+            status.active.unwrap_or(0),
+            status.terminating.unwrap_or(0),
+        )
     }
 
     /// `Type/Reason` of the conditions that are True, in order.
@@ -127,25 +138,38 @@ impl TestCluster {
             return false;
         }
         let status = self.status();
-        let early =
-            conditions::find_true(&status, conditions::COMPLETE).is_some_and(|complete| complete.reason.as_deref() == Some("SuccessPolicy"));
+        let early = conditions::find_true(&status, conditions::COMPLETE)
+            .is_some_and(|complete| complete.reason.as_deref() == Some("SuccessPolicy"));
         if early && pods::is_deleting(pod) {
             return true;
         }
         let marked = |index: i32| {
-            [&status.completed_indexes, &status.failed_indexes].iter().any(|text| index_audit::parse_indexes(text.as_deref()).contains(&index))
+            [&status.completed_indexes, &status.failed_indexes]
+                .iter()
+                .any(|text| index_audit::parse_indexes(text.as_deref()).contains(&index))
         };
-        index_audit::index_of(pod).is_none_or(|index| index >= self.min_completions || (pods::has_succeeded(pod) && marked(index)))
+        index_audit::index_of(pod).is_none_or(|index| {
+            index >= self.min_completions || (pods::has_succeeded(pod) && marked(index))
+        })
     }
 
     /// UIDs of the active Pods of an index.
     pub fn active_with_index(&self, index: i32) -> Vec<String> {
-        self.active().into_iter().filter(|uid| index_audit::index_of(&self.pods[uid]) == Some(index)).collect()
+        self.active()
+            .into_iter()
+            .filter(|uid| index_audit::index_of(&self.pods[uid]) == Some(index))
+            .collect()
     }
 
     pub fn active(&self) -> Vec<String> {
-        let is_owned = |pod: &Pod| ownership::controller(&pod.metadata).is_some_and(|owner| owner.uid == "job-uid");
-        self.pods.iter().filter(|(_, pod)| pods::is_active(pod) && is_owned(pod)).map(|(uid, _)| uid.clone()).collect()
+        let is_owned = |pod: &Pod| {
+            ownership::controller(&pod.metadata).is_some_and(|owner| owner.uid == "job-uid")
+        };
+        self.pods
+            .iter()
+            .filter(|(_, pod)| pods::is_active(pod) && is_owned(pod))
+            .map(|(uid, _)| uid.clone())
+            .collect()
     }
 
     pub fn plan(&self) -> Plan {
@@ -188,7 +212,12 @@ impl TestCluster {
             if !self.apply_stage(stage, &mut version) {
                 return false;
             }
-            self.event_reasons.extend(plan.events.iter().filter(|event| event.after_stage == Some(index)).map(|event| event.reason.clone()));
+            self.event_reasons.extend(
+                plan.events
+                    .iter()
+                    .filter(|event| event.after_stage == Some(index))
+                    .map(|event| event.reason.clone()),
+            );
         }
         true
     }
@@ -198,7 +227,8 @@ impl TestCluster {
             Stage::AdoptPods(list) | Stage::ReleasePods(list) => {
                 for reference in list {
                     let Some(pod) = self.pods.get(&reference.uid).cloned() else { return false };
-                    if pod.metadata.resource_version.as_deref() != Some(&reference.resource_version) {
+                    if pod.metadata.resource_version.as_deref() != Some(&reference.resource_version)
+                    {
                         return false;
                     }
                     let adopt = matches!(stage, Stage::AdoptPods(_));
@@ -210,14 +240,20 @@ impl TestCluster {
                 assert!(pods.len() <= scaling::MAX_PODS_PER_SYNC || !uncounted);
                 for pod in pods {
                     if *uncounted {
-                        let cached = |found: &Pod| found.metadata.resource_version.as_deref() == Some(&pod.resource_version);
+                        let cached = |found: &Pod| {
+                            found.metadata.resource_version.as_deref()
+                                == Some(&pod.resource_version)
+                        };
                         if self.pods.get(&pod.uid).is_some_and(|found| !cached(found)) {
                             return false;
                         }
                         self.remove_finalizer(&pod.uid);
                     }
                     if self.pods.contains_key(&pod.uid) {
-                        self.state.record(Observation::DeletionRequested { pod_uid: pod.uid.clone(), at: self.now });
+                        self.state.record(Observation::DeletionRequested {
+                            pod_uid: pod.uid.clone(),
+                            at: self.now,
+                        });
                         self.delete(&pod.uid);
                     }
                 }
@@ -242,7 +278,11 @@ impl TestCluster {
                 for pod in list {
                     // A Pod untracked while still running (its Job succeeded or is being deleted)
                     // need not be counted.
-                    if self.cached_pods.get(&pod.uid).is_some_and(|cached| !pods::has_terminated(cached)) {
+                    if self
+                        .cached_pods
+                        .get(&pod.uid)
+                        .is_some_and(|cached| !pods::has_terminated(cached))
+                    {
                         self.terminated.remove(&pod.uid);
                     }
                     self.remove_finalizer(&pod.uid);
@@ -252,13 +292,20 @@ impl TestCluster {
             Stage::CreatePods(list) => {
                 let parallelism = self.cached_job.spec.as_ref().unwrap().parallelism.unwrap();
                 assert!(list.len() <= scaling::MAX_PODS_PER_SYNC);
-                assert!(self.active().len() + list.len() <= parallelism as usize, "more Pods than parallelism");
-                self.state.record(Observation::CreationsRequested { count: list.len() as u32, at: self.now });
+                assert!(
+                    self.active().len() + list.len() <= parallelism as usize,
+                    "more Pods than parallelism"
+                );
+                self.state.record(Observation::CreationsRequested {
+                    count: list.len() as u32,
+                    at: self.now,
+                });
                 for pod in list {
                     if self.is_indexed() {
                         // A stale `completions` is fine, since surplus Pods are deleted once the
                         // change is observed.
-                        let completions = self.cached_job.spec.as_ref().and_then(|spec| spec.completions);
+                        let completions =
+                            self.cached_job.spec.as_ref().and_then(|spec| spec.completions);
                         index_audit::check_creation(&self.job, completions, &self.pods, pod);
                     }
                     self.create(pod.clone());
@@ -275,7 +322,10 @@ impl TestCluster {
         let number = |value: Option<i32>| value.unwrap_or(0);
         assert!(!conditions::is_finished(&self.job), "a finished Job is never written again");
         assert!(number(new.failed) >= number(old.failed), "status.failed decreased");
-        assert!(self.is_indexed() || number(new.succeeded) >= number(old.succeeded), "status.succeeded decreased");
+        assert!(
+            self.is_indexed() || number(new.succeeded) >= number(old.succeeded),
+            "status.succeeded decreased"
+        );
         if self.is_indexed() {
             index_audit::check_status_write(&self.job, &self.pods, new);
         }
@@ -296,24 +346,41 @@ impl TestCluster {
             assert_eq!(number(new) - number(old), dropped.len() as i32, "one count per UID");
             for uid in dropped {
                 assert!(self.counted.insert(uid.clone()), "{uid} counted twice");
-                let finalizer = self.pods.get(uid).is_some_and(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER));
+                let finalizer = self
+                    .pods
+                    .get(uid)
+                    .is_some_and(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER));
                 assert!(!finalizer, "{uid} counted before its finalizer was gone");
             }
         }
         let uncounted: Vec<&String> = after.0.iter().chain(&after.1).collect();
         let distinct: BTreeSet<&&String> = uncounted.iter().collect();
         assert_eq!(distinct.len(), uncounted.len(), "duplicate uncounted UID");
-        assert!(uncounted.iter().all(|uid| !self.counted.contains(*uid)), "a counted UID came back");
+        assert!(
+            uncounted.iter().all(|uid| !self.counted.contains(*uid)),
+            "a counted UID came back"
+        );
         self.max_uncounted = self.max_uncounted.max(uncounted.len());
         assert!(uncounted.len() <= count::UNCOUNTED_LIMIT);
         assert!(number(new.ready) <= number(new.active));
         let job = Job { status: Some(new.clone()), ..Job::default() };
         if conditions::is_finished(&job) {
-            assert!(uncounted.is_empty() && number(new.active) == 0 && number(new.terminating) == 0 && new.start_time.is_some());
-            assert_eq!(new.completion_time.is_some(), conditions::find_true(new, conditions::COMPLETE).is_some());
+            assert!(
+                uncounted.is_empty()
+                    && number(new.active) == 0
+                    && number(new.terminating) == 0
+                    && new.start_time.is_some()
+            );
+            assert_eq!(
+                new.completion_time.is_some(),
+                conditions::find_true(new, conditions::COMPLETE).is_some()
+            );
         }
         for interim in [conditions::FAILURE_TARGET, conditions::SUCCESS_CRITERIA_MET] {
-            assert!(conditions::find_true(&old, interim).is_none() || conditions::find_true(new, interim).is_some());
+            assert!(
+                conditions::find_true(&old, interim).is_none()
+                    || conditions::find_true(new, interim).is_some()
+            );
         }
     }
 
@@ -333,10 +400,12 @@ impl TestCluster {
     pub fn put(&mut self, uid: &str, mut pod: Pod) {
         self.serial += 1;
         pod.metadata.resource_version = Some(self.serial.to_string());
-        if pods::has_terminated(&pod) && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
+        if pods::has_terminated(&pod) && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)
+        {
             self.terminated.insert(uid.to_owned(), pod.clone());
         }
-        let is_removed = pod.metadata.deletion_grace_period_seconds == Some(0) && pod.metadata.finalizers.iter().flatten().next().is_none();
+        let is_removed = pod.metadata.deletion_grace_period_seconds == Some(0)
+            && pod.metadata.finalizers.iter().flatten().next().is_none();
         if is_removed {
             self.pods.remove(uid);
         } else {
@@ -358,7 +427,10 @@ impl TestCluster {
 
     fn remove_finalizer(&mut self, uid: &str) {
         if let Some(mut pod) = self.pods.get(uid).cloned() {
-            pod.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != TRACKING_FINALIZER);
+            pod.metadata
+                .finalizers
+                .get_or_insert_default()
+                .retain(|finalizer| finalizer != TRACKING_FINALIZER);
             self.put(uid, pod);
         }
     }
@@ -369,7 +441,8 @@ impl TestCluster {
         let bound = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
         let grace = if bound && !pods::has_terminated(&pod) { GRACE_PERIOD_SECONDS } else { 0 };
         if pod.metadata.deletion_timestamp.is_none() {
-            pod.metadata.deletion_timestamp = Some(Time(self.now.saturating_add(SignedDuration::from_secs(grace)).unwrap()));
+            pod.metadata.deletion_timestamp =
+                Some(Time(self.now.saturating_add(SignedDuration::from_secs(grace)).unwrap()));
             pod.metadata.deletion_grace_period_seconds = Some(grace);
             self.put(uid, pod);
         }
@@ -377,7 +450,9 @@ impl TestCluster {
 
     /// Binds the Pod and marks it running and ready.
     pub fn start(&mut self, uid: &str) {
-        let Some(mut pod) = self.pods.get(uid).filter(|pod| pods::is_active(pod)).cloned() else { return };
+        let Some(mut pod) = self.pods.get(uid).filter(|pod| pods::is_active(pod)).cloned() else {
+            return;
+        };
         pod.spec.get_or_insert_default().node_name = Some("node".into());
         let ready = PodCondition {
             type_: "Ready".into(),
@@ -385,24 +460,38 @@ impl TestCluster {
             last_transition_time: Some(Time(self.now)),
             ..PodCondition::default()
         };
-        pod.status = Some(PodStatus { phase: Some("Running".into()), conditions: Some(vec![ready]), ..PodStatus::default() });
+        pod.status = Some(PodStatus {
+            phase: Some("Running".into()),
+            conditions: Some(vec![ready]),
+            ..PodStatus::default()
+        });
         self.put(uid, pod);
     }
 
     /// Terminates the Pod with this exit code. If it is being deleted, it is removed once it has no
     /// finalizers.
     pub fn finish_pod(&mut self, uid: &str, code: i32) {
-        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_terminated(pod)).cloned() else { return };
+        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_terminated(pod)).cloned()
+        else {
+            return;
+        };
         pod.spec.get_or_insert_default().node_name = Some("node".into());
-        let terminated =
-            ContainerStateTerminated { exit_code: code, finished_at: Some(Time(self.now)), ..ContainerStateTerminated::default() };
+        let terminated = ContainerStateTerminated {
+            exit_code: code,
+            finished_at: Some(Time(self.now)),
+            ..ContainerStateTerminated::default()
+        };
         let container = ContainerStatus {
-            state: Some(ContainerState { terminated: Some(terminated), ..ContainerState::default() }),
+            state: Some(ContainerState {
+                terminated: Some(terminated),
+                ..ContainerState::default()
+            }),
             ..ContainerStatus::default()
         };
         let phase = if code == 0 { "Succeeded" } else { "Failed" };
         let conditions = pod.status.take().and_then(|status| status.conditions).unwrap_or_default();
-        let conditions = conditions.into_iter().filter(|condition| condition.type_ != "Ready").collect();
+        let conditions =
+            conditions.into_iter().filter(|condition| condition.type_ != "Ready").collect();
         let containers = Some(vec![container]);
         pod.status = Some(PodStatus {
             phase: Some(phase.into()),
@@ -418,8 +507,15 @@ impl TestCluster {
 
     /// Adds the `DisruptionTarget` condition.
     pub fn disrupt(&mut self, uid: &str) {
-        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_terminated(pod)).cloned() else { return };
-        let target = PodCondition { type_: "DisruptionTarget".into(), status: "True".into(), ..PodCondition::default() };
+        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_terminated(pod)).cloned()
+        else {
+            return;
+        };
+        let target = PodCondition {
+            type_: "DisruptionTarget".into(),
+            status: "True".into(),
+            ..PodCondition::default()
+        };
         pod.status.get_or_insert_default().conditions.get_or_insert_default().push(target);
         self.put(uid, pod);
     }
@@ -432,7 +528,12 @@ impl TestCluster {
     }
 
     pub fn finish_all_pods(&mut self, code: i32) {
-        let running: Vec<String> = self.pods.iter().filter(|(_, pod)| !pods::has_terminated(pod)).map(|(uid, _)| uid.clone()).collect();
+        let running: Vec<String> = self
+            .pods
+            .iter()
+            .filter(|(_, pod)| !pods::has_terminated(pod))
+            .map(|(uid, _)| uid.clone())
+            .collect();
         for uid in running {
             self.finish_pod(&uid, code);
         }
@@ -474,6 +575,9 @@ pub fn adopt_pod(job: &Job, pod: &Pod) -> Pod {
 
 fn release_pod(mut pod: Pod) -> Pod {
     pod.metadata.owner_references.get_or_insert_default().retain(|owner| owner.uid != "job-uid");
-    pod.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != TRACKING_FINALIZER);
+    pod.metadata
+        .finalizers
+        .get_or_insert_default()
+        .retain(|finalizer| finalizer != TRACKING_FINALIZER);
     pod
 }

@@ -3,14 +3,16 @@
 //! A node that misses its heartbeats becomes `Unknown`, its conditions are mapped to taints, and
 //! `NoExecute` taints evict Pods. The node agent or the Pod garbage collector then terminates them.
 
-use crate::{job::pods, ownership::ObjectRef};
+use std::sync::Arc;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::core::v1::{Node, NodeCondition, Pod, Taint},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{pod::condition as pod_condition, time::whole_seconds, toleration};
-use std::sync::Arc;
+
+use crate::{job::pods, ownership::ObjectRef};
 
 /// The default time without a heartbeat after which a node becomes `Unknown`.
 pub const DEFAULT_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(50);
@@ -108,29 +110,57 @@ pub fn no_schedule_keys(node: &Node) -> Vec<&'static str> {
 ///
 /// `grace_period` is the heartbeat timeout. `last_eviction` is when a step with `starts_eviction`
 /// was last applied.
-pub fn reconcile(observed: &[ObservedNode], grace_period: SignedDuration, last_eviction: Option<Timestamp>, now: Timestamp) -> Plan {
+pub fn reconcile(
+    observed: &[ObservedNode],
+    grace_period: SignedDuration,
+    last_eviction: Option<Timestamp>,
+    now: Timestamp,
+) -> Plan {
     let mut plan = Plan::default();
     let mut limiter = EvictionLimiter::new(observed, grace_period, last_eviction, now);
     for observed in observed {
         let node = ObjectRef::from_meta(&observed.node.metadata);
-        let can_become_unknown = state(&observed.node) != State::Unknown || ready(&observed.node).is_none();
+        let can_become_unknown =
+            state(&observed.node) != State::Unknown || ready(&observed.node).is_none();
         if can_become_unknown && observed.since_heartbeat >= grace_period {
             let was_ready = state(&observed.node) == State::Ready;
-            plan.steps.push(Step::Conditions { node: node.clone(), conditions: unknown_conditions(&observed.node, now), was_ready });
+            plan.steps.push(Step::Conditions {
+                node: node.clone(),
+                conditions: unknown_conditions(&observed.node, now),
+                was_ready,
+            });
         }
         let current = current_taints(&observed.node);
         // Give a newly registered node time to report.
         let is_new = ready(&observed.node).is_none() && observed.since_heartbeat < grace_period;
-        let taints = if is_new { current.clone() } else { desired_taints(&observed.node, effective_state(observed, grace_period), &mut limiter, now) };
+        let taints = if is_new {
+            current.clone()
+        } else {
+            desired_taints(
+                &observed.node,
+                effective_state(observed, grace_period),
+                &mut limiter,
+                now,
+            )
+        };
         if taints != current {
-            let last_eviction = taints.iter().any(|taint| is_eviction_taint(taint) && !current.contains(taint));
-            plan.steps.push(Step::Taints { node, taints: taints.clone(), starts_eviction: last_eviction });
+            let last_eviction =
+                taints.iter().any(|taint| is_eviction_taint(taint) && !current.contains(taint));
+            plan.steps.push(Step::Taints {
+                node,
+                taints: taints.clone(),
+                starts_eviction: last_eviction,
+            });
         }
         // Only stored taints that remain cause evictions. New ones take effect in the next
         // reconciliation.
-        let effective = current.into_iter().filter(|taint| taint.effect == NO_EXECUTE && taints.contains(taint));
+        let effective = current
+            .into_iter()
+            .filter(|taint| taint.effect == NO_EXECUTE && taints.contains(taint));
         // After a controller start, give the node a full grace period to send a heartbeat.
-        let effective: Vec<Taint> = effective.filter(|taint| !is_eviction_taint(taint) || observed.observed_for >= grace_period).collect();
+        let effective: Vec<Taint> = effective
+            .filter(|taint| !is_eviction_taint(taint) || observed.observed_for >= grace_period)
+            .collect();
         evict(&observed.pods, &effective, &taints, now, &mut plan);
     }
     plan.requeue_at = plan.requeue_at.into_iter().chain(limiter.requeue_at).min();
@@ -144,7 +174,8 @@ fn effective_state(observed: &ObservedNode, grace_period: SignedDuration) -> Sta
 
 /// Returns the agent-reported conditions set to `Unknown`, omitting those that already are.
 fn unknown_conditions(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
-    let existing = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let existing =
+        node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let time = Some(Time(whole_seconds(now)));
     ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"]
         .into_iter()
@@ -154,7 +185,9 @@ fn unknown_conditions(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
                 Some(_) => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
                 None => ("NodeStatusNeverUpdated", "Kubelet never posted node status."),
             };
-            let heartbeat = old.map_or(node.metadata.creation_timestamp.clone(), |old| old.last_heartbeat_time.clone());
+            let heartbeat = old.map_or(node.metadata.creation_timestamp.clone(), |old| {
+                old.last_heartbeat_time.clone()
+            });
             (old.is_none_or(|old| old.status != "Unknown")).then(|| NodeCondition {
                 type_: type_.into(),
                 status: "Unknown".into(),
@@ -183,7 +216,12 @@ fn is_in_future(time: Timestamp, now: Timestamp) -> bool {
 }
 
 /// Returns the taints that the node should have, preserving those managed by others.
-fn desired_taints(node: &Node, state: State, limiter: &mut EvictionLimiter, now: Timestamp) -> Vec<Taint> {
+fn desired_taints(
+    node: &Node,
+    state: State,
+    limiter: &mut EvictionLimiter,
+    now: Timestamp,
+) -> Vec<Taint> {
     let mut taints = current_taints(node);
     let desired_key = match state {
         State::Ready => None,
@@ -191,22 +229,39 @@ fn desired_taints(node: &Node, state: State, limiter: &mut EvictionLimiter, now:
         State::Unknown => Some(UNREACHABLE),
     };
     let is_readiness_taint = |taint: &Taint| {
-        [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()) && [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
+        [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
+            && [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
     };
     let time = Some(Time(whole_seconds(now)));
-    for taint in taints.iter_mut().filter(|taint| is_readiness_taint(taint) && taint.time_added.as_ref().is_some_and(|added| is_in_future(added.0, now))) {
+    for taint in taints.iter_mut().filter(|taint| {
+        is_readiness_taint(taint)
+            && taint.time_added.as_ref().is_some_and(|added| is_in_future(added.0, now))
+    }) {
         taint.time_added = time.clone();
     }
     let previous = taints.iter().find(|taint| is_eviction_taint(taint)).cloned();
-    taints.retain(|taint| !is_readiness_taint(taint) || desired_key == Some(taint.key.as_str()) && !(taint.effect == NO_EXECUTE && limiter.full_outage));
+    taints.retain(|taint| {
+        !is_readiness_taint(taint)
+            || desired_key == Some(taint.key.as_str())
+                && !(taint.effect == NO_EXECUTE && limiter.full_outage)
+    });
     let no_schedule_keys = no_schedule_keys(node);
     let is_scheduling_taint = |taint: &Taint| {
-        taint.effect == NO_SCHEDULE && (taint.key == CORDONED || toleration::PRESSURE_TAINTS.iter().any(|(_, key)| *key == taint.key))
+        taint.effect == NO_SCHEDULE
+            && (taint.key == CORDONED
+                || toleration::PRESSURE_TAINTS.iter().any(|(_, key)| *key == taint.key))
     };
-    taints.retain(|taint| !is_scheduling_taint(taint) || no_schedule_keys.contains(&taint.key.as_str()));
+    taints.retain(|taint| {
+        !is_scheduling_taint(taint) || no_schedule_keys.contains(&taint.key.as_str())
+    });
     for key in no_schedule_keys {
         if !taints.iter().any(|taint| is_scheduling_taint(taint) && taint.key == key) {
-            taints.push(Taint { key: key.into(), effect: NO_SCHEDULE.into(), time_added: time.clone(), value: None });
+            taints.push(Taint {
+                key: key.into(),
+                effect: NO_SCHEDULE.into(),
+                time_added: time.clone(),
+                value: None,
+            });
         }
     }
     // User taints may lack `timeAdded`. Start their toleration period when they are first seen.
@@ -215,14 +270,27 @@ fn desired_taints(node: &Node, state: State, limiter: &mut EvictionLimiter, now:
         .filter(|taint| taint.effect == NO_EXECUTE && taint.time_added.is_none())
         .for_each(|taint| taint.time_added = time.clone());
     let Some(key) = desired_key else { return taints };
-    let has = |taints: &[Taint], effect: &str| taints.iter().any(|taint| taint.key == key && taint.effect == effect);
-    let taint = |effect: &str| Taint { key: key.into(), effect: effect.into(), time_added: time.clone(), value: None };
+    let has = |taints: &[Taint], effect: &str| {
+        taints.iter().any(|taint| taint.key == key && taint.effect == effect)
+    };
+    let taint = |effect: &str| Taint {
+        key: key.into(),
+        effect: effect.into(),
+        time_added: time.clone(),
+        value: None,
+    };
     if !has(&taints, NO_SCHEDULE) {
         taints.push(taint(NO_SCHEDULE));
     }
     // Swapping not-ready and unreachable is not rate-limited and does not restart tolerations.
-    if !has(&taints, NO_EXECUTE) && !limiter.full_outage && (previous.is_some() || limiter.try_acquire(now)) {
-        taints.push(Taint { time_added: previous.and_then(|earlier| earlier.time_added).or_else(|| time.clone()), ..taint(NO_EXECUTE) });
+    if !has(&taints, NO_EXECUTE)
+        && !limiter.full_outage
+        && (previous.is_some() || limiter.try_acquire(now))
+    {
+        taints.push(Taint {
+            time_added: previous.and_then(|earlier| earlier.time_added).or_else(|| time.clone()),
+            ..taint(NO_EXECUTE)
+        });
     }
     taints
 }
@@ -238,8 +306,16 @@ struct EvictionLimiter {
 }
 
 impl EvictionLimiter {
-    fn new(observed: &[ObservedNode], grace_period: SignedDuration, last: Option<Timestamp>, now: Timestamp) -> Self {
-        let unhealthy = observed.iter().filter(|observed| effective_state(observed, grace_period) != State::Ready).count();
+    fn new(
+        observed: &[ObservedNode],
+        grace_period: SignedDuration,
+        last: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Self {
+        let unhealthy = observed
+            .iter()
+            .filter(|observed| effective_state(observed, grace_period) != State::Ready)
+            .count();
         let partial_outage = unhealthy > 2 && unhealthy * 100 >= observed.len() * OUTAGE_PERCENT;
         let interval = match (partial_outage, observed.len() >= LARGE_CLUSTER_NODES) {
             (false, _) => Some(EVICTION_INTERVAL),
@@ -247,12 +323,19 @@ impl EvictionLimiter {
             (true, false) => None,
         };
         // Ignore a future timestamp left by a clock step.
-        EvictionLimiter { interval, last: last.filter(|last| *last <= now), full_outage: unhealthy == observed.len(), requeue_at: None }
+        EvictionLimiter {
+            interval,
+            last: last.filter(|last| *last <= now),
+            full_outage: unhealthy == observed.len(),
+            requeue_at: None,
+        }
     }
 
     fn try_acquire(&mut self, now: Timestamp) -> bool {
         let Some(interval) = self.interval else { return false };
-        if let Some(next) = self.last.and_then(|last| last.checked_add(interval).ok()).filter(|next| *next > now) {
+        if let Some(next) =
+            self.last.and_then(|last| last.checked_add(interval).ok()).filter(|next| *next > now)
+        {
             self.requeue_at = Some(next);
             return false;
         }
@@ -262,14 +345,24 @@ impl EvictionLimiter {
 }
 
 /// Evicts active Pods whose tolerations are missing or expired.
-fn evict(node_pods: &[Arc<Pod>], effective: &[Taint], node_taints: &[Taint], now: Timestamp, plan: &mut Plan) {
+fn evict(
+    node_pods: &[Arc<Pod>],
+    effective: &[Taint],
+    node_taints: &[Taint],
+    now: Timestamp,
+    plan: &mut Plan,
+) {
     if effective.is_empty() {
         return;
     }
     for pod in node_pods.iter().filter(|pod| pods::is_active(pod)) {
         match eviction_time(pod, effective, node_taints, now) {
-            Some(at) if at <= now => plan.steps.push(Step::Evict(ObjectRef::from_meta(&pod.metadata))),
-            Some(at) => plan.requeue_at = Some(plan.requeue_at.map_or(at, |requeue_at| requeue_at.min(at))),
+            Some(at) if at <= now => {
+                plan.steps.push(Step::Evict(ObjectRef::from_meta(&pod.metadata)))
+            }
+            Some(at) => {
+                plan.requeue_at = Some(plan.requeue_at.map_or(at, |requeue_at| requeue_at.min(at)))
+            }
             None => {}
         }
     }
@@ -279,19 +372,40 @@ fn evict(node_pods: &[Arc<Pod>], effective: &[Taint], node_taints: &[Taint], now
 ///
 /// An untolerated taint evicts immediately. A toleration period starts once both the taint and the
 /// Pod are on the node.
-fn eviction_time(pod: &Pod, effective: &[Taint], node_taints: &[Taint], now: Timestamp) -> Option<Timestamp> {
-    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-    let covering = |taint: &Taint| tolerations.iter().find(|toleration| toleration::tolerates(toleration, taint));
+fn eviction_time(
+    pod: &Pod,
+    effective: &[Taint],
+    node_taints: &[Taint],
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let tolerations =
+        pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+    let covering = |taint: &Taint| {
+        tolerations.iter().find(|toleration| toleration::tolerates(toleration, taint))
+    };
     let added = |taint: &Taint| taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0);
     let scheduled_at = scheduled_at(pod);
     let expiry = |taint: &Taint| {
         // Pods are not scheduled to unhealthy nodes, so a future time means the clock was set back.
-        let mut since = if is_eviction_taint(taint) && is_in_future(scheduled_at, now) { added(taint) } else { added(taint).max(scheduled_at) };
+        let mut since = if is_eviction_taint(taint) && is_in_future(scheduled_at, now) {
+            added(taint)
+        } else {
+            added(taint).max(scheduled_at)
+        };
         // A swapped taint inherits `timeAdded`. Exclude time spent under a taint that the Pod
         // tolerates indefinitely.
-        let other = Taint { key: if taint.key == NOT_READY { UNREACHABLE } else { NOT_READY }.into(), ..taint.clone() };
-        if is_eviction_taint(taint) && covering(&other).is_some_and(|toleration| toleration.toleration_seconds.is_none()) {
-            since = node_taints.iter().filter(|sibling| sibling.key == taint.key).map(added).fold(since, Timestamp::max);
+        let other = Taint {
+            key: if taint.key == NOT_READY { UNREACHABLE } else { NOT_READY }.into(),
+            ..taint.clone()
+        };
+        if is_eviction_taint(taint)
+            && covering(&other).is_some_and(|toleration| toleration.toleration_seconds.is_none())
+        {
+            since = node_taints
+                .iter()
+                .filter(|sibling| sibling.key == taint.key)
+                .map(added)
+                .fold(since, Timestamp::max);
         }
         let Some(covering) = covering(taint) else { return Some(Timestamp::MIN) };
         let seconds = covering.toleration_seconds?;
@@ -303,7 +417,9 @@ fn eviction_time(pod: &Pod, effective: &[Taint], node_taints: &[Taint], now: Tim
 /// Returns when the Pod was bound to its node.
 fn scheduled_at(pod: &Pod) -> Timestamp {
     let bound = pod_condition(pod, "PodScheduled").filter(|condition| condition.status == "True");
-    bound.and_then(|condition| condition.last_transition_time.as_ref()).map_or_else(|| pods::creation_time(pod), |time| time.0)
+    bound
+        .and_then(|condition| condition.last_transition_time.as_ref())
+        .map_or_else(|| pods::creation_time(pod), |time| time.0)
 }
 
 #[cfg(test)]

@@ -1,31 +1,60 @@
 //! Tests for heartbeat timeouts, taints, tolerations and mass failure protection.
 #![allow(clippy::unwrap_used)]
 
-use super::*;
 use k8s_openapi::api::core::v1::Toleration;
 use proptest::prelude::*;
 use serde_json::{Value, json};
+
+use super::*;
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(1_000_000 + second).unwrap()
 }
 
 fn node(name: &str, ready: &str, taints: Value) -> Arc<Node> {
-    let condition = |type_: &str, status: &str| json!({"type": type_, "status": status, "reason": "r", "message": "m", "lastHeartbeatTime": at(0).to_string(), "lastTransitionTime": at(0).to_string()});
-    let status =
-        if ready.is_empty() { json!({}) } else { json!({"conditions": [condition("Ready", ready), condition("MemoryPressure", "False")]}) };
+    let condition = |type_: &str, status: &str| {
+        json!({
+            "type": type_,
+            "status": status,
+            "reason": "r",
+            "message": "m",
+            "lastHeartbeatTime": at(0).to_string(),
+            "lastTransitionTime": at(0).to_string(),
+        })
+    };
+    let status = if ready.is_empty() {
+        json!({})
+    } else {
+        json!({"conditions": [condition("Ready", ready), condition("MemoryPressure", "False")]})
+    };
     Arc::new(
-        piecework_codec::from_value(json!({"metadata": {"name": name, "uid": name}, "spec": {"taints": taints}, "status": status}))
-            .unwrap(),
+        piecework_codec::from_value(json!({
+            "metadata": {"name": name, "uid": name},
+            "spec": {"taints": taints},
+            "status": status,
+        }))
+        .unwrap(),
     )
 }
 
 fn observed(node: Arc<Node>, silent: i64, pods: Vec<Arc<Pod>>) -> ObservedNode {
-    ObservedNode { node, since_heartbeat: SignedDuration::from_secs(silent), observed_for: SignedDuration::MAX, pods }
+    ObservedNode {
+        node,
+        since_heartbeat: SignedDuration::from_secs(silent),
+        observed_for: SignedDuration::MAX,
+        pods,
+    }
 }
 
 fn pod(phase: &str, tolerations: Value) -> Arc<Pod> {
-    Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "p", "uid": "p"}, "spec": {"containers": [], "tolerations": tolerations}, "status": {"phase": phase}})).unwrap())
+    Arc::new(
+        piecework_codec::from_value(json!({
+            "metadata": {"name": "p", "uid": "p"},
+            "spec": {"containers": [], "tolerations": tolerations},
+            "status": {"phase": phase},
+        }))
+        .unwrap(),
+    )
 }
 
 /// A healthy second node, so that losing the first is not a full outage.
@@ -38,14 +67,25 @@ fn describe(plan: &Plan) -> Vec<String> {
         .iter()
         .map(|step| match step {
             Step::Conditions { node, conditions, was_ready } => {
-                let all: Vec<String> =
-                    conditions.iter().map(|c| format!("{}={}/{}", c.type_, c.status, c.reason.clone().unwrap())).collect();
+                let all: Vec<String> = conditions
+                    .iter()
+                    .map(|c| format!("{}={}/{}", c.type_, c.status, c.reason.clone().unwrap()))
+                    .collect();
                 format!("{} {}{}", node.name, all.join(" "), if *was_ready { " lost" } else { "" })
             }
             Step::Taints { node, taints, starts_eviction } => {
-                let all: Vec<String> =
-                    taints.iter().map(|taint| format!("{}:{}", taint.key.rsplit('/').next().unwrap(), taint.effect)).collect();
-                format!("{} [{}]{}", node.name, all.join(" "), if *starts_eviction { " evicting" } else { "" })
+                let all: Vec<String> = taints
+                    .iter()
+                    .map(|taint| {
+                        format!("{}:{}", taint.key.rsplit('/').next().unwrap(), taint.effect)
+                    })
+                    .collect();
+                format!(
+                    "{} [{}]{}",
+                    node.name,
+                    all.join(" "),
+                    if *starts_eviction { " evicting" } else { "" }
+                )
             }
             Step::Evict(pod) => format!("evict {}", pod.name),
         })
@@ -53,12 +93,17 @@ fn describe(plan: &Plan) -> Vec<String> {
 }
 
 fn taint(key: &str, effect: &str, added: i64) -> Value {
-    json!({"key": format!("node.kubernetes.io/{key}"), "effect": effect, "timeAdded": at(added).to_string()})
+    json!({
+        "key": format!("node.kubernetes.io/{key}"),
+        "effect": effect,
+        "timeAdded": at(added).to_string(),
+    })
 }
 
 #[test]
 fn states_become_conditions_and_taints() {
-    let unreachable = || json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
+    let unreachable =
+        || json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
     let foreign = json!({"key": "gpu", "effect": "NoSchedule"});
     // (Ready, seconds since heartbeat, taints, steps)
     let rows = [
@@ -68,7 +113,9 @@ fn states_become_conditions_and_taints() {
             50,
             json!([]),
             vec![
-                "n Ready=Unknown/NodeStatusUnknown MemoryPressure=Unknown/NodeStatusUnknown DiskPressure=Unknown/NodeStatusNeverUpdated PIDPressure=Unknown/NodeStatusNeverUpdated lost",
+                "n Ready=Unknown/NodeStatusUnknown MemoryPressure=Unknown/NodeStatusUnknown \
+                 DiskPressure=Unknown/NodeStatusNeverUpdated \
+                 PIDPressure=Unknown/NodeStatusNeverUpdated lost",
                 "n [unreachable:NoSchedule unreachable:NoExecute] evicting",
             ],
         ),
@@ -76,7 +123,12 @@ fn states_become_conditions_and_taints() {
         // Heartbeats resume, then the agent reports Ready.
         ("Unknown", 0, unreachable(), vec![]),
         ("True", 0, unreachable(), vec!["n []"]),
-        ("False", 0, json!([foreign]), vec!["n [gpu:NoSchedule not-ready:NoSchedule not-ready:NoExecute] evicting"]),
+        (
+            "False",
+            0,
+            json!([foreign]),
+            vec!["n [gpu:NoSchedule not-ready:NoSchedule not-ready:NoExecute] evicting"],
+        ),
         ("False", 0, unreachable(), vec!["n [not-ready:NoSchedule not-ready:NoExecute] evicting"]),
         ("True", 0, json!([foreign]), vec![]),
         ("", 49, json!([]), vec![]),
@@ -85,12 +137,20 @@ fn states_become_conditions_and_taints() {
             50,
             unreachable(),
             vec![
-                "n Ready=Unknown/NodeStatusNeverUpdated MemoryPressure=Unknown/NodeStatusNeverUpdated DiskPressure=Unknown/NodeStatusNeverUpdated PIDPressure=Unknown/NodeStatusNeverUpdated",
+                "n Ready=Unknown/NodeStatusNeverUpdated \
+                 MemoryPressure=Unknown/NodeStatusNeverUpdated \
+                 DiskPressure=Unknown/NodeStatusNeverUpdated \
+                 PIDPressure=Unknown/NodeStatusNeverUpdated",
             ],
         ),
     ];
     for (ready, silent, taints, expected) in rows {
-        let plan = reconcile(&[observed(node("n", ready, taints.clone()), silent, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(100));
+        let plan = reconcile(
+            &[observed(node("n", ready, taints.clone()), silent, vec![]), healthy_node()],
+            DEFAULT_GRACE_PERIOD,
+            None,
+            at(100),
+        );
         assert_eq!(describe(&plan), expected, "{ready:?} {silent} {taints}");
     }
 }
@@ -98,19 +158,39 @@ fn states_become_conditions_and_taints() {
 /// Otherwise a flapping node would never have its Pods evicted.
 #[test]
 fn swapping_taints_keeps_time_added() {
-    let before = json!([taint("unreachable", "NoSchedule", 7), taint("unreachable", "NoExecute", 7)]);
-    let plan = reconcile(&[observed(node("n", "False", before), 0, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(200));
+    let before =
+        json!([taint("unreachable", "NoSchedule", 7), taint("unreachable", "NoExecute", 7)]);
+    let plan = reconcile(
+        &[observed(node("n", "False", before), 0, vec![]), healthy_node()],
+        DEFAULT_GRACE_PERIOD,
+        None,
+        at(200),
+    );
     let [Step::Taints { taints, .. }] = &plan.steps[..] else { panic!("{plan:?}") };
-    assert_eq!(json!(taints), json!([taint("not-ready", "NoSchedule", 200), taint("not-ready", "NoExecute", 7)]));
+    assert_eq!(
+        json!(taints),
+        json!([taint("not-ready", "NoSchedule", 200), taint("not-ready", "NoExecute", 7)])
+    );
 }
 
 #[test]
 fn clock_step_back_does_not_block_eviction() {
-    let lost = |since| json!([taint("unreachable", "NoSchedule", since), taint("unreachable", "NoExecute", since)]);
+    let lost = |since| {
+        json!([taint("unreachable", "NoSchedule", since), taint("unreachable", "NoExecute", since)])
+    };
     let mut pod = pod("Running", json!([{"operator": "Exists", "tolerationSeconds": 300}]));
     Arc::make_mut(&mut pod).metadata.creation_timestamp = Some(Time(at(9000)));
-    let plan = |since, now| reconcile(&[observed(node("n", "Unknown", lost(since)), 400, vec![pod.clone()]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(now));
-    let [Step::Taints { taints, .. }] = &plan(9500, 0).steps[..] else { panic!("timeAdded should have been reset") };
+    let plan = |since, now| {
+        reconcile(
+            &[observed(node("n", "Unknown", lost(since)), 400, vec![pod.clone()]), healthy_node()],
+            DEFAULT_GRACE_PERIOD,
+            None,
+            at(now),
+        )
+    };
+    let [Step::Taints { taints, .. }] = &plan(9500, 0).steps[..] else {
+        panic!("timeAdded should have been reset")
+    };
     assert_eq!(json!(taints), lost(0));
     assert_eq!(plan(0, 299).requeue_at, Some(at(300)));
     assert_eq!(describe(&plan(0, 300)), ["evict p"]);
@@ -118,20 +198,45 @@ fn clock_step_back_does_not_block_eviction() {
 
 #[test]
 fn time_under_a_taint_that_is_tolerated_for_ever_does_not_count() {
-    let swapped = json!([taint("unreachable", "NoSchedule", 600), taint("unreachable", "NoExecute", 0)]);
-    let tolerates =
-        |key: &str, seconds| json!({"key": format!("node.kubernetes.io/{key}"), "operator": "Exists", "tolerationSeconds": seconds});
+    let swapped =
+        json!([taint("unreachable", "NoSchedule", 600), taint("unreachable", "NoExecute", 0)]);
+    let tolerates = |key: &str, seconds| {
+        json!({
+            "key": format!("node.kubernetes.io/{key}"),
+            "operator": "Exists",
+            "tolerationSeconds": seconds,
+        })
+    };
     for (not_ready, requeue_at) in [(Some(300), None), (None, Some(900))] {
-        let pod = pod("Running", json!([tolerates("not-ready", not_ready), tolerates("unreachable", Some(300))]));
-        let plan = reconcile(&[observed(node("n", "Unknown", swapped.clone()), 400, vec![pod]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(601));
-        assert_eq!((describe(&plan).is_empty(), plan.requeue_at), (requeue_at.is_some(), requeue_at.map(at)), "{not_ready:?}");
+        let pod = pod(
+            "Running",
+            json!([tolerates("not-ready", not_ready), tolerates("unreachable", Some(300))]),
+        );
+        let plan = reconcile(
+            &[observed(node("n", "Unknown", swapped.clone()), 400, vec![pod]), healthy_node()],
+            DEFAULT_GRACE_PERIOD,
+            None,
+            at(601),
+        );
+        assert_eq!(
+            (describe(&plan).is_empty(), plan.requeue_at),
+            (requeue_at.is_some(), requeue_at.map(at)),
+            "{not_ready:?}"
+        );
     }
 }
 
 #[test]
 fn tolerations_determine_eviction_time() {
     let both = json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
-    let tolerates = |seconds: Option<i64>| json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+    let tolerates = |seconds: Option<i64>| {
+        json!({
+            "key": "node.kubernetes.io/unreachable",
+            "operator": "Exists",
+            "effect": "NoExecute",
+            "tolerationSeconds": seconds,
+        })
+    };
     // (tolerations, phase, seconds since the taint, evicted, requeue)
     let rows = [
         (json!([]), "Running", 0, true, None),
@@ -143,22 +248,52 @@ fn tolerations_determine_eviction_time() {
         (json!([tolerates(Some(5)), tolerates(Some(300))]), "Pending", 5, true, None),
         (json!([{"operator": "Exists"}]), "Running", 100_000, false, None),
         (json!([]), "Succeeded", 9, false, None),
-        (json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists"}]), "Running", 0, true, None),
+        (
+            json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists"}]),
+            "Running",
+            0,
+            true,
+            None,
+        ),
         (json!([tolerates(Some(-5))]), "Running", 0, true, None),
     ];
     for (tolerations, phase, seconds, evicted, requeue_at) in rows {
-        let lost = observed(node("n", "Unknown", both.clone()), 400, vec![pod(phase, tolerations.clone())]);
+        let lost = observed(
+            node("n", "Unknown", both.clone()),
+            400,
+            vec![pod(phase, tolerations.clone())],
+        );
         let plan = reconcile(&[lost, healthy_node()], DEFAULT_GRACE_PERIOD, None, at(seconds));
-        assert_eq!(describe(&plan), if evicted { vec!["evict p"] } else { vec![] }, "{tolerations} {phase} {seconds}");
+        assert_eq!(
+            describe(&plan),
+            if evicted { vec!["evict p"] } else { vec![] },
+            "{tolerations} {phase} {seconds}"
+        );
         assert_eq!(plan.requeue_at, requeue_at.map(at), "{tolerations}");
     }
     // The whole cluster restarts after a long downtime.
-    let returning = ObservedNode { observed_for: SignedDuration::ZERO, ..observed(node("n", "Unknown", both.clone()), 0, vec![pod("Running", json!([]))]) };
-    assert_eq!(describe(&reconcile(&[returning, healthy_node()], DEFAULT_GRACE_PERIOD, None, at(9000))), [""; 0]);
+    let returning = ObservedNode {
+        observed_for: SignedDuration::ZERO,
+        ..observed(node("n", "Unknown", both.clone()), 0, vec![pod("Running", json!([]))])
+    };
+    assert_eq!(
+        describe(&reconcile(&[returning, healthy_node()], DEFAULT_GRACE_PERIOD, None, at(9000))),
+        [""; 0]
+    );
     // A Pod bound after the taint gets its full toleration period. (created, conditions, now,
     // requeue)
-    let bound = |second: i64| json!([{"type": "PodScheduled", "status": "True", "lastTransitionTime": at(second).to_string()}]);
-    for (created, conditions, now, requeue_at) in [(1000, json!([]), 1200, 1300), (1000, bound(1010), 1200, 1310), (-50, bound(-40), 100, 300)] {
+    let bound = |second: i64| {
+        json!([{
+            "type": "PodScheduled",
+            "status": "True",
+            "lastTransitionTime": at(second).to_string(),
+        }])
+    };
+    for (created, conditions, now, requeue_at) in [
+        (1000, json!([]), 1200, 1300),
+        (1000, bound(1010), 1200, 1310),
+        (-50, bound(-40), 100, 300),
+    ] {
         let mut late = pod("Running", json!([tolerates(Some(300))]));
         let changed = Arc::make_mut(&mut late);
         changed.metadata.creation_timestamp = Some(Time(at(created)));
@@ -169,30 +304,51 @@ fn tolerations_determine_eviction_time() {
     }
     // User taints also evict, and each needs a toleration.
     let added = at(0).to_string();
-    let two = json!([{"key": "a", "effect": "NoExecute", "timeAdded": added}, {"key": "b", "value": "x", "effect": "NoExecute", "timeAdded": added}]);
+    let two = json!([
+        {"key": "a", "effect": "NoExecute", "timeAdded": added},
+        {"key": "b", "value": "x", "effect": "NoExecute", "timeAdded": added}
+    ]);
     for (tolerations, evicted) in [
         (json!([{"key": "a", "operator": "Exists"}]), true),
         (json!([{"key": "a", "operator": "Exists"}, {"key": "b", "value": "x"}]), false),
         (json!([{"key": "a", "operator": "Exists"}, {"key": "b", "value": "y"}]), true),
     ] {
-        let plan = reconcile(&[observed(node("n", "True", two.clone()), 0, vec![pod("Running", tolerations)])], DEFAULT_GRACE_PERIOD, None, at(0));
+        let plan = reconcile(
+            &[observed(node("n", "True", two.clone()), 0, vec![pod("Running", tolerations)])],
+            DEFAULT_GRACE_PERIOD,
+            None,
+            at(0),
+        );
         assert_eq!(!plan.steps.is_empty(), evicted);
     }
     // A taint without a time gets one, and counts from then on.
     let undated = reconcile(
-        &[observed(node("n", "True", json!([{"key": "a", "effect": "NoExecute"}])), 0, vec![pod("Running", json!([]))])],
+        &[observed(
+            node("n", "True", json!([{"key": "a", "effect": "NoExecute"}])),
+            0,
+            vec![pod("Running", json!([]))],
+        )],
         DEFAULT_GRACE_PERIOD,
         None,
         at(7),
     );
     assert_eq!(describe(&undated), ["n [a:NoExecute]"]);
-    assert!(matches!(&undated.steps[0], Step::Taints { taints, starts_eviction: false, .. } if taints[0].time_added == Some(Time(at(7)))));
+    assert!(matches!(
+        &undated.steps[0],
+        Step::Taints {
+            taints,
+            starts_eviction: false,
+            ..
+        } if taints[0].time_added == Some(Time(at(7)))
+    ));
 }
 
 /// Nodes are tainted one at a time, and not at all during a full outage.
 #[test]
 fn rate_limits_mass_failures() {
-    let lost = |name: &str| observed(node(name, "Unknown", json!([taint("unreachable", "NoSchedule", 0)])), 60, vec![]);
+    let lost = |name: &str| {
+        observed(node(name, "Unknown", json!([taint("unreachable", "NoSchedule", 0)])), 60, vec![])
+    };
     let healthy = |name: &str| observed(node(name, "True", json!([])), 0, vec![]);
     let names: Vec<String> = (0..60).map(|number| format!("n{number}")).collect();
     // (lost, healthy, seconds since the last eviction, nodes tainted, requeue)
@@ -209,39 +365,87 @@ fn rate_limits_mass_failures() {
         (40, 20, None, 1, Some(100)),
     ];
     for (lost_count, healthy_count, since, expected, requeue_at) in rows {
-        let mut all: Vec<ObservedNode> = names[..lost_count].iter().map(|name| lost(name)).collect();
+        let mut all: Vec<ObservedNode> =
+            names[..lost_count].iter().map(|name| lost(name)).collect();
         all.extend(names[lost_count..lost_count + healthy_count].iter().map(|name| healthy(name)));
-        let plan = reconcile(&all, DEFAULT_GRACE_PERIOD, since.map(|seconds: i64| at(1000 - seconds)), at(1000));
+        let plan = reconcile(
+            &all,
+            DEFAULT_GRACE_PERIOD,
+            since.map(|seconds: i64| at(1000 - seconds)),
+            at(1000),
+        );
         assert_eq!(
-            plan.steps.iter().filter(|step| matches!(step, Step::Taints { starts_eviction: true, .. })).count(),
+            plan.steps
+                .iter()
+                .filter(|step| matches!(step, Step::Taints { starts_eviction: true, .. }))
+                .count(),
             expected,
             "{lost_count} {healthy_count} {since:?}"
         );
-        assert_eq!(plan.requeue_at, requeue_at.map(|seconds| at(1000 + seconds)), "{lost_count} {healthy_count} {since:?}");
+        assert_eq!(
+            plan.requeue_at,
+            requeue_at.map(|seconds| at(1000 + seconds)),
+            "{lost_count} {healthy_count} {since:?}"
+        );
     }
     // A full outage removes existing `NoExecute` taints.
-    let eviction_taints = json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
-    let plan = reconcile(&[observed(node("n", "Unknown", eviction_taints), 60, vec![])], DEFAULT_GRACE_PERIOD, None, at(1000));
+    let eviction_taints =
+        json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
+    let plan = reconcile(
+        &[observed(node("n", "Unknown", eviction_taints), 60, vec![])],
+        DEFAULT_GRACE_PERIOD,
+        None,
+        at(1000),
+    );
     assert_eq!(describe(&plan), ["n [unreachable:NoSchedule]"]);
 }
 
 fn toleration() -> impl Strategy<Value = Toleration> {
-    let text = |values: &'static [&'static str]| prop::option::of(prop::sample::select(values).prop_map(str::to_owned));
+    let text = |values: &'static [&'static str]| {
+        prop::option::of(prop::sample::select(values).prop_map(str::to_owned))
+    };
     let key = text(&["", "node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready", "a"]);
-    (key, text(&["Exists", "Equal"]), text(&["", "NoExecute", "NoSchedule"]), prop::option::of(0i64..400))
-        .prop_map(|(key, operator, effect, toleration_seconds)| Toleration { key, operator, effect, toleration_seconds, value: None })
+    (
+        key,
+        text(&["Exists", "Equal"]),
+        text(&["", "NoExecute", "NoSchedule"]),
+        prop::option::of(0i64..400),
+    )
+        .prop_map(|(key, operator, effect, toleration_seconds)| Toleration {
+            key,
+            operator,
+            effect,
+            toleration_seconds,
+            value: None,
+        })
 }
 
 proptest! {
     #[test]
     fn reconciliation_is_idempotent(
-        nodes in prop::collection::vec((prop::sample::select(&["True", "False", "Unknown", ""][..]), 0i64..100, any::<bool>()), 1..6),
+        nodes in prop::collection::vec(
+            (
+                prop::sample::select(&["True", "False", "Unknown", ""][..]),
+                0i64..100,
+                any::<bool>()
+            ),
+            1..6
+        ),
         tolerations in prop::collection::vec(toleration(), 0..4),
     ) {
-        let mut all: Vec<ObservedNode> = nodes.iter().enumerate().map(|(number, (ready, silent, tainted))| {
-            let taints = if *tainted { json!([taint("unreachable", "NoExecute", 0)]) } else { json!([]) };
+        let mut all: Vec<ObservedNode> = nodes.iter().enumerate().map(|(
+            number,
+            (ready, silent, tainted)
+        )| {
+            let taints = if *tainted {
+                json!([taint("unreachable", "NoExecute", 0)])
+            } else { json!([]) };
             let tolerations = serde_json::to_value(&tolerations).unwrap();
-            observed(node(&number.to_string(), ready, taints), *silent, vec![pod("Running", tolerations)])
+            observed(
+                node(&number.to_string(), ready, taints),
+                *silent,
+                vec![pod("Running", tolerations)]
+            )
         }).collect();
         // Advance time until the rate limiter has admitted every node.
         let mut last = None;
@@ -251,15 +455,23 @@ proptest! {
             for step in plan.steps {
                 match step {
                     Step::Conditions { node, conditions, .. } => {
-                        let observed = all.iter_mut().find(|observed| observed.node.metadata.name.as_deref() == Some(&node.name)).unwrap();
-                        let status = Arc::make_mut(&mut observed.node).status.get_or_insert_default();
+                        let observed = all.iter_mut().find(
+                            |observed| observed.node.metadata.name.as_deref() == Some(&node.name)
+                        ).unwrap();
+                        let status = Arc::make_mut(
+                            &mut observed.node
+                        ).status.get_or_insert_default();
                         let list = status.conditions.get_or_insert_default();
                         list.retain(|old| conditions.iter().all(|new| new.type_ != old.type_));
                         list.extend(conditions);
                     }
                     Step::Taints { node, taints, starts_eviction } => {
-                        let observed = all.iter_mut().find(|observed| observed.node.metadata.name.as_deref() == Some(&node.name)).unwrap();
-                        Arc::make_mut(&mut observed.node).spec.get_or_insert_default().taints = Some(taints);
+                        let observed = all.iter_mut().find(
+                            |observed| observed.node.metadata.name.as_deref() == Some(&node.name)
+                        ).unwrap();
+                        Arc::make_mut(
+                            &mut observed.node
+                        ).spec.get_or_insert_default().taints = Some(taints);
                         if starts_eviction {
                             last = Some(now);
                         }
@@ -268,10 +480,19 @@ proptest! {
                 }
             }
             for observed in &mut all {
-                let taints: Vec<Taint> = current_taints(&observed.node).into_iter().filter(|taint| taint.effect == NO_EXECUTE).collect();
-                let is_evicted = !taints.is_empty() && eviction_time(&observed.pods[0], &taints, &taints, now).is_some_and(|at| at <= now);
+                let taints: Vec<Taint> = current_taints(&observed.node).into_iter().filter(
+                    |taint| taint.effect == NO_EXECUTE
+                ).collect();
+                let is_evicted = !taints.is_empty() && eviction_time(
+                    &observed.pods[0],
+                    &taints,
+                    &taints,
+                    now
+                ).is_some_and(|at| at <= now);
                 if is_evicted {
-                    Arc::make_mut(&mut observed.pods[0]).metadata.deletion_timestamp = Some(Time(now));
+                    Arc::make_mut(
+                        &mut observed.pods[0]
+                    ).metadata.deletion_timestamp = Some(Time(now));
                 }
             }
         }
@@ -284,17 +505,43 @@ proptest! {
 fn pressure_conditions_add_no_schedule_taints() {
     let steps_for = |memory: &str, disk: &str, taints: Value| {
         let condition = |type_: &str, status: &str| json!({"type": type_, "status": status});
-        let conditions = json!([condition("Ready", "True"), condition("MemoryPressure", memory), condition("DiskPressure", disk)]);
-        let node = json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}, "status": {"conditions": conditions}});
-        describe(&reconcile(&[observed(Arc::new(piecework_codec::from_value(node).unwrap()), 0, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(0)))
+        let conditions = json!([
+            condition("Ready", "True"),
+            condition("MemoryPressure", memory),
+            condition("DiskPressure", disk)
+        ]);
+        let node = json!({
+            "metadata": {"name": "n", "uid": "n"},
+            "spec": {"taints": taints},
+            "status": {"conditions": conditions},
+        });
+        describe(&reconcile(
+            &[
+                observed(Arc::new(piecework_codec::from_value(node).unwrap()), 0, vec![]),
+                healthy_node(),
+            ],
+            DEFAULT_GRACE_PERIOD,
+            None,
+            at(0),
+        ))
     };
     let memory = || taint("memory-pressure", "NoSchedule", 0);
     let cases = [
         ("False", "False", json!([]), vec![]),
         ("True", "False", json!([]), vec!["n [memory-pressure:NoSchedule]"]),
-        ("True", "True", json!([memory()]), vec!["n [memory-pressure:NoSchedule disk-pressure:NoSchedule]"]),
+        (
+            "True",
+            "True",
+            json!([memory()]),
+            vec!["n [memory-pressure:NoSchedule disk-pressure:NoSchedule]"],
+        ),
         ("True", "False", json!([memory()]), vec![]),
-        ("Unknown", "False", json!([memory(), taint("mine", "NoSchedule", 0)]), vec!["n [mine:NoSchedule]"]),
+        (
+            "Unknown",
+            "False",
+            json!([memory(), taint("mine", "NoSchedule", 0)]),
+            vec!["n [mine:NoSchedule]"],
+        ),
         ("False", "False", json!([taint("memory-pressure", "NoExecute", 0)]), vec![]),
     ];
     for (memory, disk, taints, expected) in cases {
@@ -307,7 +554,12 @@ fn a_cordoned_node_has_its_taint() {
     let steps_for = |cordoned: bool, taints: Value| {
         let mut node = node("n", "True", taints);
         Arc::make_mut(&mut node).spec.as_mut().unwrap().unschedulable = Some(cordoned);
-        describe(&reconcile(&[observed(node, 0, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(0)))
+        describe(&reconcile(
+            &[observed(node, 0, vec![]), healthy_node()],
+            DEFAULT_GRACE_PERIOD,
+            None,
+            at(0),
+        ))
     };
     let cordon_taint = || json!([taint("unschedulable", "NoSchedule", 0)]);
     assert_eq!(steps_for(true, json!([])), ["n [unschedulable:NoSchedule]"]);

@@ -12,7 +12,8 @@ use crate::ownership;
 /// Returns the claims that should exist. A terminated or terminating Pod needs none.
 pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
     let is_active = pod.metadata.deletion_timestamp.is_none() && !has_terminated(pod);
-    let volumes = pod.spec.iter().filter(|_| is_active).flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes =
+        pod.spec.iter().filter(|_| is_active).flat_map(|spec| spec.volumes.iter().flatten());
     let claims = volumes.filter_map(|volume| {
         let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
         let template_meta = template.metadata.clone().unwrap_or_default();
@@ -22,7 +23,10 @@ pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
             labels: template_meta.labels,
             annotations: template_meta.annotations,
             // A claim stays until its Pod is gone, so the Pod must not wait for the claim.
-            owner_references: Some(vec![OwnerReference { block_owner_deletion: None, ..ownership::controlled_by(pod) }]),
+            owner_references: Some(vec![OwnerReference {
+                block_owner_deletion: None,
+                ..ownership::controlled_by(pod)
+            }]),
             ..ObjectMeta::default()
         };
         Some(PersistentVolumeClaim { metadata, spec: Some(template.spec.clone()), status: None })
@@ -41,20 +45,34 @@ mod tests {
     #[test]
     fn active_pod_gets_claim_per_ephemeral_volume() {
         let pod = |uid: &str, phase: &str| -> Pod {
-            let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"storageClassName": "fast"}});
-            let volumes = json!([{"name": "x", "emptyDir": {}}, {"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}]);
+            let template =
+                json!({"metadata": {"labels": {"a": "b"}}, "spec": {"storageClassName": "fast"}});
+            let volumes = json!([
+                {"name": "x", "emptyDir": {}},
+                {"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}
+            ]);
             let metadata = json!({"name": "p", "namespace": "n", "uid": uid});
-            piecework_codec::from_value(
-                json!({"metadata": metadata, "spec": {"containers": [], "volumes": volumes}, "status": {"phase": phase}}),
-            )
+            piecework_codec::from_value(json!({
+                "metadata": metadata,
+                "spec": {"containers": [], "volumes": volumes},
+                "status": {"phase": phase},
+            }))
             .unwrap()
         };
-        let [claim] = &claims(&pod("1", "Pending"))[..] else { panic!("expected exactly one claim") };
+        let [claim] = &claims(&pod("1", "Pending"))[..] else {
+            panic!("expected exactly one claim")
+        };
         let value = serde_json::to_value(claim).unwrap();
-        assert_eq!((&value["metadata"]["name"], &value["metadata"]["labels"]), (&json!("p-scratch"), &json!({"a": "b"})));
+        assert_eq!(
+            (&value["metadata"]["name"], &value["metadata"]["labels"]),
+            (&json!("p-scratch"), &json!({"a": "b"}))
+        );
         assert_eq!(value["spec"], json!({"storageClassName": "fast"}));
         assert_eq!(ownership_error(claim, &pod("1", "Running")), None);
-        assert!(ownership_error(claim, &pod("2", "Pending")).is_some(), "a recreated Pod must not reuse the claim");
+        assert!(
+            ownership_error(claim, &pod("2", "Pending")).is_some(),
+            "a recreated Pod must not reuse the claim"
+        );
         assert!(claims(&pod("1", "Succeeded")).is_empty());
     }
 }

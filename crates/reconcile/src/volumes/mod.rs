@@ -18,9 +18,9 @@ use k8s_openapi::api::{
 };
 pub use piecework_api::volume_binding::PROVISIONER;
 use serde_json::Value;
+pub use steps::reservation;
 
 use crate::ownership::ObjectRef;
-pub use steps::reservation;
 
 /// The name of the built-in StorageClass.
 pub const DEFAULT_CLASS: &str = "local";
@@ -119,12 +119,24 @@ pub fn reconcile(snapshot: &StorageSnapshot<'_>) -> Vec<Step> {
     let mut reserved = std::collections::BTreeSet::new();
     let mut steps: Vec<Step> = Vec::new();
     // The oldest claim chooses first.
-    let mut claims: Vec<&PersistentVolumeClaim> = snapshot.claims.iter().map(AsRef::as_ref).collect();
-    claims.sort_by_key(|claim| (claim.metadata.creation_timestamp.clone(), claim.metadata.namespace.clone(), claim.metadata.name.clone()));
+    let mut claims: Vec<&PersistentVolumeClaim> =
+        snapshot.claims.iter().map(AsRef::as_ref).collect();
+    claims.sort_by_key(|claim| {
+        (
+            claim.metadata.creation_timestamp.clone(),
+            claim.metadata.namespace.clone(),
+            claim.metadata.name.clone(),
+        )
+    });
     for claim in claims {
         steps.extend(steps::reconcile_claim(claim, snapshot, &index, &mut reserved));
     }
-    steps.extend(snapshot.volumes.iter().filter_map(|volume| steps::reconcile_volume(volume, snapshot, &index)));
+    steps.extend(
+        snapshot
+            .volumes
+            .iter()
+            .filter_map(|volume| steps::reconcile_volume(volume, snapshot, &index)),
+    );
     steps
 }
 
@@ -137,11 +149,18 @@ struct Index<'a> {
 impl<'a> Index<'a> {
     fn new(snapshot: &StorageSnapshot<'a>) -> Self {
         let id = |claim: &'a PersistentVolumeClaim| {
-            (claim.metadata.namespace.as_deref().unwrap_or_default(), claim.metadata.name.as_deref().unwrap_or_default())
+            (
+                claim.metadata.namespace.as_deref().unwrap_or_default(),
+                claim.metadata.name.as_deref().unwrap_or_default(),
+            )
         };
         Index {
             claims: snapshot.claims.iter().map(|claim| (id(claim), &**claim)).collect(),
-            volumes: snapshot.volumes.iter().map(|volume| (volume.metadata.name.as_deref().unwrap_or_default(), &**volume)).collect(),
+            volumes: snapshot
+                .volumes
+                .iter()
+                .map(|volume| (volume.metadata.name.as_deref().unwrap_or_default(), &**volume))
+                .collect(),
         }
     }
 }

@@ -4,31 +4,48 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::{
     api::{
-        core::v1::{HostPathVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec},
+        core::v1::{
+            HostPathVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+            PersistentVolumeSpec,
+        },
         storage::v1::StorageClass,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use piecework_api::{
     admission::storage_class,
-    volume_binding::{self, NO_PROVISIONER, SELECTED_NODE, is_reserved_for, is_accessible_from, selected_node, waits_for_consumer},
+    volume_binding::{
+        self, NO_PROVISIONER, SELECTED_NODE, is_accessible_from, is_reserved_for, selected_node,
+        waits_for_consumer,
+    },
 };
 use serde_json::{Value, json};
 
 use super::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, Index, PROVISIONED_BY, PROVISIONER, Step, Usage, VOLUME_PROTECTION, StorageSnapshot,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, Index, PROVISIONED_BY, PROVISIONER,
+    Step, StorageSnapshot, Usage, VOLUME_PROTECTION,
 };
 use crate::ownership::{self, ObjectRef};
 
 /// Returns the claim's next step. `reserved` holds the volumes chosen for earlier claims in this
 /// reconciliation.
-pub fn reconcile_claim<'a>(claim: &PersistentVolumeClaim, snapshot: &StorageSnapshot<'a>, index: &Index<'a>, reserved: &mut BTreeSet<String>) -> Option<Step> {
+pub fn reconcile_claim<'a>(
+    claim: &PersistentVolumeClaim,
+    snapshot: &StorageSnapshot<'a>,
+    index: &Index<'a>,
+    reserved: &mut BTreeSet<String>,
+) -> Option<Step> {
     let object = ObjectRef::from_meta(&claim.metadata);
-    let usage = snapshot.usage.get(&(object.namespace.clone(), object.name.clone())).cloned().unwrap_or_default();
+    let usage = snapshot
+        .usage
+        .get(&(object.namespace.clone(), object.name.clone()))
+        .cloned()
+        .unwrap_or_default();
     if claim.metadata.deletion_timestamp.is_some() {
         let is_protected = ownership::has_finalizer(&claim.metadata, CLAIM_PROTECTION);
         let patch = without_finalizer(&claim.metadata, CLAIM_PROTECTION);
-        return (is_protected && !usage.has_scheduled_pod).then_some(Step::Unprotect { claim: object, patch });
+        return (is_protected && !usage.has_scheduled_pod)
+            .then_some(Step::Unprotect { claim: object, patch });
     }
     match volume_binding::volume_name(claim) {
         Some(name) => reconcile_bound(claim, object, index.volumes.get(name).copied(), reserved),
@@ -37,12 +54,19 @@ pub fn reconcile_claim<'a>(claim: &PersistentVolumeClaim, snapshot: &StorageSnap
 }
 
 /// Handles a claim with `spec.volumeName` set.
-fn reconcile_bound(claim: &PersistentVolumeClaim, object: ObjectRef, volume: Option<&PersistentVolume>, reserved: &mut BTreeSet<String>) -> Option<Step> {
-    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
+fn reconcile_bound(
+    claim: &PersistentVolumeClaim,
+    object: ObjectRef,
+    volume: Option<&PersistentVolume>,
+    reserved: &mut BTreeSet<String>,
+) -> Option<Step> {
+    let phase =
+        claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
     let Some(volume) = volume else {
         let lost = phase == "Bound" || has_annotation(&claim.metadata, BIND_COMPLETED);
         let desired_phase = if lost { "Lost" } else { "Pending" };
-        return (phase != desired_phase).then(|| Step::ClaimStatus { claim: object, status: json!({"phase": desired_phase}) });
+        return (phase != desired_phase)
+            .then(|| Step::ClaimStatus { claim: object, status: json!({"phase": desired_phase}) });
     };
     let claim_ref = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if is_reserved_for(volume, claim) {
@@ -50,7 +74,12 @@ fn reconcile_bound(claim: &PersistentVolumeClaim, object: ObjectRef, volume: Opt
             return Some(reserve(claim, volume, false));
         }
         if !has_annotation(&claim.metadata, BIND_COMPLETED) {
-            let patch = json!({"metadata": {"resourceVersion": object.resource_version, "annotations": {BIND_COMPLETED: "yes"}}});
+            let patch = json!({
+                "metadata": {
+                    "resourceVersion": object.resource_version,
+                    "annotations": {BIND_COMPLETED: "yes"},
+                },
+            });
             return Some(Step::PatchClaim { claim: object, patch });
         }
         let spec = volume.spec.as_ref();
@@ -60,53 +89,98 @@ fn reconcile_bound(claim: &PersistentVolumeClaim, object: ObjectRef, volume: Opt
             "capacity": spec.and_then(|spec| spec.capacity.clone()),
         });
         let current = serde_json::to_value(&claim.status).unwrap_or(Value::Null);
-        let is_current = ["phase", "accessModes", "capacity"].iter().all(|field| current[*field] == status[*field]);
+        let is_current = ["phase", "accessModes", "capacity"]
+            .iter()
+            .all(|field| current[*field] == status[*field]);
         return (!is_current).then_some(Step::ClaimStatus { claim: object, status });
     }
     if claim_ref.is_some() {
-        let message = format!("volume {:?} already bound to a different claim.", volume.metadata.name.as_deref().unwrap_or_default());
-        return Some(Step::EmitEvent { claim: object, warning: true, reason: "FailedBinding", message });
+        let message = format!(
+            "volume {:?} already bound to a different claim.",
+            volume.metadata.name.as_deref().unwrap_or_default()
+        );
+        return Some(Step::EmitEvent {
+            claim: object,
+            warning: true,
+            reason: "FailedBinding",
+            message,
+        });
     }
     match volume_binding::mismatch(claim, volume) {
         Some(reason) => {
             let name = volume.metadata.name.as_deref().unwrap_or_default();
             let message = format!("Cannot bind to requested volume {name:?}: {reason}");
-            Some(Step::EmitEvent { claim: object, warning: true, reason: "VolumeMismatch", message })
+            Some(Step::EmitEvent {
+                claim: object,
+                warning: true,
+                reason: "VolumeMismatch",
+                message,
+            })
         }
-        None => reserved.insert(volume.metadata.name.clone().unwrap_or_default()).then(|| reserve(claim, volume, false)),
+        None => reserved
+            .insert(volume.metadata.name.clone().unwrap_or_default())
+            .then(|| reserve(claim, volume, false)),
     }
 }
 
 /// Finds or provisions a volume for a claim without `spec.volumeName`.
-fn reconcile_unbound(claim: &PersistentVolumeClaim, object: ObjectRef, usage: &Usage, snapshot: &StorageSnapshot<'_>, reserved: &mut BTreeSet<String>) -> Option<Step> {
+fn reconcile_unbound(
+    claim: &PersistentVolumeClaim,
+    object: ObjectRef,
+    usage: &Usage,
+    snapshot: &StorageSnapshot<'_>,
+    reserved: &mut BTreeSet<String>,
+) -> Option<Step> {
     let name = |volume: &PersistentVolume| volume.metadata.name.clone().unwrap_or_default();
     // Prefer a volume reserved by an administrator or an earlier reconciliation.
     let has_uid = |volume: &PersistentVolume| {
-        volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).is_some_and(|uid| !uid.is_empty())
+        volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref())
+            .is_some_and(|uid| !uid.is_empty())
     };
     // Bind a terminating volume that has this claim's UID: its deletion waits for the claim, and
     // provisioning would need the same name.
-    let is_bindable = |volume: &PersistentVolume| volume.metadata.deletion_timestamp.is_none() || has_uid(volume);
-    if let Some(volume) = snapshot.volumes.iter().find(|volume| is_reserved_for(volume, claim) && is_bindable(volume)) {
+    let is_bindable =
+        |volume: &PersistentVolume| volume.metadata.deletion_timestamp.is_none() || has_uid(volume);
+    if let Some(volume) =
+        snapshot.volumes.iter().find(|volume| is_reserved_for(volume, claim) && is_bindable(volume))
+    {
         if !has_uid(volume) {
             return Some(reserve(claim, volume, false));
         }
         let patch = json!({
-            "metadata": {"resourceVersion": object.resource_version, "annotations": {BIND_COMPLETED: "yes", BOUND_BY_CONTROLLER: "yes"}},
+            "metadata": {
+                "resourceVersion": object.resource_version,
+                "annotations": {BIND_COMPLETED: "yes", BOUND_BY_CONTROLLER: "yes"},
+            },
             "spec": {"volumeName": name(volume)},
         });
         return Some(Step::PatchClaim { claim: object, patch });
     }
     let class_name = volume_binding::class(claim);
-    let class = snapshot.classes.iter().map(AsRef::as_ref).find(|class| class.metadata.name.as_deref() == Some(class_name));
+    let class = snapshot
+        .classes
+        .iter()
+        .map(AsRef::as_ref)
+        .find(|class| class.metadata.name.as_deref() == Some(class_name));
     let delayed = class.is_some_and(waits_for_consumer);
     // Fall back to the node of a manually assigned Pod.
     let node_name = selected_node(claim).or(usage.node.as_deref()).filter(|_| delayed);
-    let node = node_name.and_then(|name| snapshot.nodes.iter().map(AsRef::as_ref).find(|node| node.metadata.name.as_deref() == Some(name)));
+    let node = node_name.and_then(|name| {
+        snapshot
+            .nodes
+            .iter()
+            .map(AsRef::as_ref)
+            .find(|node| node.metadata.name.as_deref() == Some(name))
+    });
     if delayed && node.is_none() {
         return await_node_selection(claim, object, usage);
     }
-    if let Some(volume) = volume_binding::find_best_match(claim, snapshot.volumes, node, |volume| !reserved.contains(&name(volume))) {
+    if let Some(volume) = volume_binding::find_best_match(claim, snapshot.volumes, node, |volume| {
+        !reserved.contains(&name(volume))
+    }) {
         reserved.insert(name(volume));
         return Some(reserve(claim, volume, true));
     }
@@ -114,74 +188,139 @@ fn reconcile_unbound(claim: &PersistentVolumeClaim, object: ObjectRef, usage: &U
         if volume_binding::explicit_class(claim).is_none()
             && let Some(default) = default_class(snapshot)
         {
-            let patch = json!({"metadata": {"resourceVersion": object.resource_version}, "spec": {"storageClassName": default}});
+            let patch = json!({
+                "metadata": {"resourceVersion": object.resource_version},
+                "spec": {"storageClassName": default},
+            });
             return Some(Step::PatchClaim { claim: object, patch });
         }
-        let message = "no persistent volumes available for this claim and no storage class is set".to_owned();
-        return Some(Step::EmitEvent { claim: object, warning: false, reason: "FailedBinding", message });
+        let message =
+            "no persistent volumes available for this claim and no storage class is set".to_owned();
+        return Some(Step::EmitEvent {
+            claim: object,
+            warning: false,
+            reason: "FailedBinding",
+            message,
+        });
     }
     let Some(class) = class else {
         let message = format!("storageclass.storage.k8s.io {class_name:?} not found");
-        return Some(Step::EmitEvent { claim: object, warning: true, reason: "ProvisioningFailed", message });
+        return Some(Step::EmitEvent {
+            claim: object,
+            warning: true,
+            reason: "ProvisioningFailed",
+            message,
+        });
     };
     match class.provisioner.as_str() {
         // Another claim took the volume that the scheduler saw.
         NO_PROVISIONER if delayed => await_node_selection(claim, object, usage),
         // The node was selected under a different leader or by another client.
-        PROVISIONER if delayed && node_name != snapshot.host => await_node_selection(claim, object, usage),
+        PROVISIONER if delayed && node_name != snapshot.host => {
+            await_node_selection(claim, object, usage)
+        }
         PROVISIONER if claim.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) => {
             let message = "claim Selector is not supported".to_owned();
-            Some(Step::EmitEvent { claim: object, warning: true, reason: "ProvisioningFailed", message })
+            Some(Step::EmitEvent {
+                claim: object,
+                warning: true,
+                reason: "ProvisioningFailed",
+                message,
+            })
         }
-        PROVISIONER => Some(Step::Provision { claim: object, volume: Box::new(build_local_volume(claim, class)) }),
+        PROVISIONER => Some(Step::Provision {
+            claim: object,
+            volume: Box::new(build_local_volume(claim, class)),
+        }),
         NO_PROVISIONER => {
             let message = format!("no volume plugin matched name: {NO_PROVISIONER}");
-            Some(Step::EmitEvent { claim: object, warning: true, reason: "ProvisioningFailed", message })
+            Some(Step::EmitEvent {
+                claim: object,
+                warning: true,
+                reason: "ProvisioningFailed",
+                message,
+            })
         }
         other => {
             let message = format!(
-                "Waiting for a volume to be created either by the external provisioner '{other}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
+                "Waiting for a volume to be created either by the external provisioner '{other}' \
+                 or manually by the system administrator. If volume creation is delayed, please \
+                 verify that the provisioner is running and correctly registered."
             );
-            Some(Step::EmitEvent { claim: object, warning: false, reason: "ExternalProvisioning", message })
+            Some(Step::EmitEvent {
+                claim: object,
+                warning: false,
+                reason: "ExternalProvisioning",
+                message,
+            })
         }
     }
 }
 
 /// Returns the default class for retroactive assignment, as upstream does since 1.28.
 fn default_class(snapshot: &StorageSnapshot<'_>) -> Option<String> {
-    let classes: Vec<_> = snapshot.classes.iter().filter_map(|class| piecework_codec::to_value(&**class).ok()).collect();
+    let classes: Vec<_> = snapshot
+        .classes
+        .iter()
+        .filter_map(|class| piecework_codec::to_value(&**class).ok())
+        .collect();
     let mut claim = piecework_json::json!({"spec": {}});
     storage_class::apply_default(&classes.iter().collect::<Vec<_>>(), &mut claim);
     claim["spec"]["storageClassName"].as_str().map(str::to_owned)
 }
 
 /// Waits for the scheduler to select a node, clearing any unusable selection.
-fn await_node_selection(claim: &PersistentVolumeClaim, object: ObjectRef, usage: &Usage) -> Option<Step> {
+fn await_node_selection(
+    claim: &PersistentVolumeClaim,
+    object: ObjectRef,
+    usage: &Usage,
+) -> Option<Step> {
     if selected_node(claim).is_some() {
-        let patch = json!({"metadata": {"resourceVersion": object.resource_version, "annotations": {SELECTED_NODE: null}}});
+        let patch = json!({
+            "metadata": {
+                "resourceVersion": object.resource_version,
+                "annotations": {SELECTED_NODE: null},
+            },
+        });
         return Some(Step::PatchClaim { claim: object, patch });
     }
     let (reason, message) = if !usage.waiting.is_empty() {
         let plural = if usage.waiting.len() == 1 { "" } else { "s" };
-        ("WaitForPodScheduled", format!("waiting for pod{plural} {} to be scheduled", usage.waiting.join(",")))
+        (
+            "WaitForPodScheduled",
+            format!("waiting for pod{plural} {} to be scheduled", usage.waiting.join(",")),
+        )
     } else if usage.has_active_pod && usage.node.is_none() {
         // The scheduler has not processed the Pod yet.
         return None;
     } else {
-        ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned())
+        (
+            "WaitForFirstConsumer",
+            "waiting for first consumer to be created before binding".to_owned(),
+        )
     };
     Some(Step::EmitEvent { claim: object, warning: false, reason, message })
 }
 
 /// Reserves a volume for a claim.
 fn reserve(claim: &PersistentVolumeClaim, volume: &PersistentVolume, by_controller: bool) -> Step {
-    Step::PatchVolume { volume: ObjectRef::from_meta(&volume.metadata), patch: reservation(claim, volume, by_controller) }
+    Step::PatchVolume {
+        volume: ObjectRef::from_meta(&volume.metadata),
+        patch: reservation(claim, volume, by_controller),
+    }
 }
 
 /// Returns the merge patch that reserves the observed version of `volume` for `claim`.
 /// `by_controller` marks a binding that no user requested, which may be undone.
-pub fn reservation(claim: &PersistentVolumeClaim, volume: &PersistentVolume, by_controller: bool) -> Value {
-    let mut patch = json!({"metadata": {"resourceVersion": volume.metadata.resource_version}, "spec": {"claimRef": reference(claim)}});
+pub fn reservation(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    by_controller: bool,
+) -> Value {
+    let mut patch = json!({
+        "metadata": {"resourceVersion": volume.metadata.resource_version},
+        "spec": {"claimRef": reference(claim)},
+    });
     if by_controller {
         patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
     }
@@ -202,12 +341,15 @@ fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
 /// Builds the volume to provision for a claim. The controller fills in the path.
 fn build_local_volume(claim: &PersistentVolumeClaim, class: &StorageClass) -> PersistentVolume {
     let claim_spec = claim.spec.clone().unwrap_or_default();
-    let storage = claim_spec.resources.and_then(|resources| resources.requests?.get("storage").cloned());
+    let storage =
+        claim_spec.resources.and_then(|resources| resources.requests?.get("storage").cloned());
     let annotations = [(PROVISIONED_BY, PROVISIONER), (BOUND_BY_CONTROLLER, "yes")];
     PersistentVolume {
         metadata: ObjectMeta {
             name: Some(format!("pvc-{}", ownership::uid(&claim.metadata))),
-            annotations: Some(annotations.map(|(name, value)| (name.to_owned(), value.to_owned())).into()),
+            annotations: Some(
+                annotations.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            ),
             ..ObjectMeta::default()
         },
         spec: Some(PersistentVolumeSpec {
@@ -216,8 +358,14 @@ fn build_local_volume(claim: &PersistentVolumeClaim, class: &StorageClass) -> Pe
             claim_ref: Some(reference(claim)),
             // Not `DirectoryOrCreate`: if the directory is lost (restored store, moved data
             // directory), an empty one would hide the data loss.
-            host_path: Some(HostPathVolumeSource { path: String::new(), type_: Some("Directory".into()) }),
-            persistent_volume_reclaim_policy: class.reclaim_policy.clone().or_else(|| Some("Delete".into())),
+            host_path: Some(HostPathVolumeSource {
+                path: String::new(),
+                type_: Some("Directory".into()),
+            }),
+            persistent_volume_reclaim_policy: class
+                .reclaim_policy
+                .clone()
+                .or_else(|| Some("Delete".into())),
             storage_class_name: class.metadata.name.clone(),
             volume_mode: claim_spec.volume_mode,
             ..PersistentVolumeSpec::default()
@@ -227,52 +375,95 @@ fn build_local_volume(claim: &PersistentVolumeClaim, class: &StorageClass) -> Pe
 }
 
 /// Returns the volume's next step.
-pub fn reconcile_volume(volume: &PersistentVolume, snapshot: &StorageSnapshot<'_>, index: &Index<'_>) -> Option<Step> {
+pub fn reconcile_volume(
+    volume: &PersistentVolume,
+    snapshot: &StorageSnapshot<'_>,
+    index: &Index<'_>,
+) -> Option<Step> {
     let object = ObjectRef::from_meta(&volume.metadata);
     let spec = volume.spec.as_ref()?;
-    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
-    let claim_ref = spec.claim_ref.as_ref().filter(|claim_ref| !claim_ref.uid.as_deref().unwrap_or_default().is_empty());
+    let phase =
+        volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
+    let claim_ref = spec
+        .claim_ref
+        .as_ref()
+        .filter(|claim_ref| !claim_ref.uid.as_deref().unwrap_or_default().is_empty());
     let claim = claim_ref.and_then(|claim_ref| {
-        let id = (claim_ref.namespace.as_deref().unwrap_or_default(), claim_ref.name.as_deref().unwrap_or_default());
+        let id = (
+            claim_ref.namespace.as_deref().unwrap_or_default(),
+            claim_ref.name.as_deref().unwrap_or_default(),
+        );
         index.claims.get(&id).copied().filter(|claim| claim.metadata.uid == claim_ref.uid)
     });
     let set_phase = |new_phase: &str| {
         let patch = json!({"phase": new_phase, "reason": null, "message": null});
         (phase != new_phase).then(|| Step::VolumeStatus { volume: object.clone(), status: patch })
     };
-    let is_local = volume.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PROVISIONED_BY)).map(String::as_str) == Some(PROVISIONER);
+    let is_local = volume
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(PROVISIONED_BY))
+        .map(String::as_str)
+        == Some(PROVISIONER);
     let path = spec.host_path.as_ref().map(|source| source.path.clone()).unwrap_or_default();
     // Check the name too, since a copy that shares the directory also has the annotation.
-    let erasable = is_local && path.rsplit('/').next() == Some(&object.name) && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+    let erasable = is_local
+        && path.rsplit('/').next() == Some(&object.name)
+        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // Erase the directory even if the volume is deleted before its claim, unless its node no longer
     // exists.
-    let to_erase = || erasable && claim_ref.is_some() && snapshot.nodes.iter().any(|node| is_accessible_from(volume, node));
+    let to_erase = || {
+        erasable
+            && claim_ref.is_some()
+            && snapshot.nodes.iter().any(|node| is_accessible_from(volume, node))
+    };
     let deleted = volume.metadata.deletion_timestamp.is_some();
-    if deleted && claim.is_none() && ownership::has_finalizer(&volume.metadata, VOLUME_PROTECTION) && !to_erase() {
-        return Some(Step::PatchVolume { volume: object, patch: without_finalizer(&volume.metadata, VOLUME_PROTECTION) });
+    if deleted
+        && claim.is_none()
+        && ownership::has_finalizer(&volume.metadata, VOLUME_PROTECTION)
+        && !to_erase()
+    {
+        return Some(Step::PatchVolume {
+            volume: object,
+            patch: without_finalizer(&volume.metadata, VOLUME_PROTECTION),
+        });
     }
     let Some(claim_ref) = claim_ref else { return set_phase("Available") };
     if let Some(claim) = claim {
-        let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
+        let name =
+            claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
         return match name {
             // The claim is bound to another volume, so undo the reservation.
             other if !other.is_empty() && Some(other) != volume.metadata.name.as_deref() => {
-                let patch = json!({"metadata": {"resourceVersion": object.resource_version}, "spec": {"claimRef": null}});
-                has_annotation(&volume.metadata, BOUND_BY_CONTROLLER).then_some(Step::PatchVolume { volume: object, patch })
+                let patch = json!({
+                    "metadata": {"resourceVersion": object.resource_version},
+                    "spec": {"claimRef": null},
+                });
+                has_annotation(&volume.metadata, BOUND_BY_CONTROLLER)
+                    .then_some(Step::PatchVolume { volume: object, patch })
             }
             "" => None,
             _ => set_phase("Bound"),
         };
     }
-    let release = |status: Value| Step::Release { volume: object.clone(), status, claim_ref: claim_ref.clone() };
+    let release = |status: Value| Step::Release {
+        volume: object.clone(),
+        status,
+        claim_ref: claim_ref.clone(),
+    };
     match spec.persistent_volume_reclaim_policy.as_deref() {
-        Some("Delete") if erasable => Some(Step::Erase { volume: object, path, claim_ref: claim_ref.clone() }),
+        Some("Delete") if erasable => {
+            Some(Step::Erase { volume: object, path, claim_ref: claim_ref.clone() })
+        }
         Some("Delete") if phase != "Failed" => Some(release(json!({
             "phase": "Failed", "reason": "VolumeFailedDelete",
             "message": format!("only volumes that {PROVISIONER} made are deleted"),
         }))),
         Some("Delete") => None,
-        _ if phase != "Released" => Some(release(json!({"phase": "Released", "reason": null, "message": null}))),
+        _ if phase != "Released" => {
+            Some(release(json!({"phase": "Released", "reason": null, "message": null})))
+        }
         _ => None,
     }
 }
@@ -282,6 +473,7 @@ fn has_annotation(meta: &ObjectMeta, name: &str) -> bool {
 }
 
 fn without_finalizer(meta: &ObjectMeta, finalizer: &str) -> Value {
-    let others: Vec<&String> = meta.finalizers.iter().flatten().filter(|name| *name != finalizer).collect();
+    let others: Vec<&String> =
+        meta.finalizers.iter().flatten().filter(|name| *name != finalizer).collect();
     json!({"metadata": {"resourceVersion": meta.resource_version, "finalizers": others}})
 }

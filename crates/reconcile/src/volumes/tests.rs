@@ -18,22 +18,44 @@ struct Cluster {
 }
 
 fn claim(name: &str, spec: Value) -> Value {
-    let mut object = json!({"metadata": {"name": name, "namespace": "n", "uid": format!("uid-{name}"), "finalizers": [CLAIM_PROTECTION]},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let mut object = json!({
+        "metadata": {
+            "name": name,
+            "namespace": "n",
+            "uid": format!("uid-{name}"),
+            "finalizers": [CLAIM_PROTECTION],
+        },
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+    });
     merge(&mut object["spec"], &spec);
     object
 }
 
 fn volume(name: &str, storage: &str, spec: Value) -> Value {
-    let mut object = json!({"metadata": {"name": name, "uid": format!("uid-{name}"), "finalizers": [VOLUME_PROTECTION]},
-        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": storage}, "hostPath": {"path": format!("/{name}")},
-            "persistentVolumeReclaimPolicy": "Retain"}});
+    let mut object = json!({
+        "metadata": {
+            "name": name,
+            "uid": format!("uid-{name}"),
+            "finalizers": [VOLUME_PROTECTION],
+        },
+        "spec": {
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": storage},
+            "hostPath": {"path": format!("/{name}")},
+            "persistentVolumeReclaimPolicy": "Retain",
+        },
+    });
     merge(&mut object["spec"], &spec);
     object
 }
 
 fn class(name: &str, provisioner: &str, mode: &str) -> Value {
-    json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode, "reclaimPolicy": "Delete"})
+    json!({
+        "metadata": {"name": name},
+        "provisioner": provisioner,
+        "volumeBindingMode": mode,
+        "reclaimPolicy": "Delete",
+    })
 }
 
 fn merge(target: &mut Value, patch: &Value) {
@@ -55,18 +77,32 @@ impl Cluster {
     fn settle(&mut self) {
         for _ in 0..20 {
             let typed = |list: &[Value]| list.to_vec();
-            let claims: Vec<Arc<PersistentVolumeClaim>> =
-                typed(&self.claims).into_iter().map(|value| Arc::new(piecework_codec::from_value(value).unwrap())).collect();
-            let volumes: Vec<Arc<PersistentVolume>> =
-                typed(&self.volumes).into_iter().map(|value| Arc::new(piecework_codec::from_value(value).unwrap())).collect();
-            let classes: Vec<Arc<StorageClass>> =
-                typed(&self.classes).into_iter().map(|value| Arc::new(piecework_codec::from_value(value).unwrap())).collect();
+            let claims: Vec<Arc<PersistentVolumeClaim>> = typed(&self.claims)
+                .into_iter()
+                .map(|value| Arc::new(piecework_codec::from_value(value).unwrap()))
+                .collect();
+            let volumes: Vec<Arc<PersistentVolume>> = typed(&self.volumes)
+                .into_iter()
+                .map(|value| Arc::new(piecework_codec::from_value(value).unwrap()))
+                .collect();
+            let classes: Vec<Arc<StorageClass>> = typed(&self.classes)
+                .into_iter()
+                .map(|value| Arc::new(piecework_codec::from_value(value).unwrap()))
+                .collect();
             let node = |name: &str| {
-                let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}});
+                let node =
+                    json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}});
                 Arc::new(piecework_codec::from_value(node).unwrap())
             };
             let nodes: [Arc<Node>; 2] = [node("a"), node("b")];
-            let snapshot = StorageSnapshot { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host: Some("b"), usage: &self.usage };
+            let snapshot = StorageSnapshot {
+                claims: &claims,
+                volumes: &volumes,
+                classes: &classes,
+                nodes: &nodes,
+                host: Some("b"),
+                usage: &self.usage,
+            };
             let steps = reconcile(&snapshot);
             let mut changed = false;
             for step in steps {
@@ -85,20 +121,28 @@ impl Cluster {
             list.iter_mut().find(|object| object["metadata"]["name"] == name).unwrap()
         }
         match step {
-            Step::PatchVolume { volume, patch } => merge(find(&mut self.volumes, &volume.name), &patch),
-            Step::PatchClaim { claim, patch } | Step::Unprotect { claim, patch } => merge(find(&mut self.claims, &claim.name), &patch),
+            Step::PatchVolume { volume, patch } => {
+                merge(find(&mut self.volumes, &volume.name), &patch)
+            }
+            Step::PatchClaim { claim, patch } | Step::Unprotect { claim, patch } => {
+                merge(find(&mut self.claims, &claim.name), &patch)
+            }
             Step::VolumeStatus { volume, status } | Step::Release { volume, status, .. } => {
                 merge(find(&mut self.volumes, &volume.name), &json!({"status": status}));
             }
-            Step::ClaimStatus { claim, status } => merge(find(&mut self.claims, &claim.name), &json!({"status": status})),
+            Step::ClaimStatus { claim, status } => {
+                merge(find(&mut self.claims, &claim.name), &json!({"status": status}))
+            }
             Step::Provision { volume, .. } => {
                 let mut created = serde_json::to_value(*volume).unwrap();
-                created["spec"]["hostPath"]["path"] = json!(format!("/data/{}", created["metadata"]["name"].as_str().unwrap()));
+                created["spec"]["hostPath"]["path"] =
+                    json!(format!("/data/{}", created["metadata"]["name"].as_str().unwrap()));
                 self.volumes.push(created);
             }
             Step::Erase { volume, path, .. } => {
                 self.erased.push(path);
-                self.volumes.retain(|existing| existing["metadata"]["name"] != volume.name.as_str());
+                self.volumes
+                    .retain(|existing| existing["metadata"]["name"] != volume.name.as_str());
             }
             Step::EmitEvent { claim, reason, message, .. } => {
                 let text = format!("{} {reason}: {message}", claim.name);
@@ -123,7 +167,10 @@ impl Cluster {
     fn use_claim(&mut self, name: &str, mounted: bool) {
         let node = mounted.then(|| "a".to_owned());
         let waiting = if mounted { vec![] } else { vec!["p".into()] };
-        self.usage.insert(("n".into(), name.into()), Usage { has_scheduled_pod: mounted, has_active_pod: true, node, waiting });
+        self.usage.insert(
+            ("n".into(), name.into()),
+            Usage { has_scheduled_pod: mounted, has_active_pod: true, node, waiting },
+        );
     }
 
     /// Sets the selected-node annotation, as the scheduler does.
@@ -136,11 +183,21 @@ impl Cluster {
     fn summary(&self) -> String {
         let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
         let claims = self.claims.iter().map(|claim| {
-            format!("{}={}:{}", text(&claim["metadata"]["name"]), text(&claim["spec"]["volumeName"]), text(&claim["status"]["phase"]))
+            format!(
+                "{}={}:{}",
+                text(&claim["metadata"]["name"]),
+                text(&claim["spec"]["volumeName"]),
+                text(&claim["status"]["phase"])
+            )
         });
-        let volumes =
-            self.volumes.iter().map(|volume| format!("{}:{}", text(&volume["metadata"]["name"]), text(&volume["status"]["phase"])));
-        format!("{}; {}", claims.collect::<Vec<_>>().join(" "), volumes.collect::<Vec<_>>().join(" "))
+        let volumes = self.volumes.iter().map(|volume| {
+            format!("{}:{}", text(&volume["metadata"]["name"]), text(&volume["status"]["phase"]))
+        });
+        format!(
+            "{}; {}",
+            claims.collect::<Vec<_>>().join(" "),
+            volumes.collect::<Vec<_>>().join(" ")
+        )
     }
 }
 
@@ -166,8 +223,18 @@ fn the_smallest_volume_that_fits_is_bound() {
         ..Cluster::default()
     };
     cluster.settle();
-    assert_eq!(cluster.summary(), "a=right:Bound b=-:- c=classed:Bound d=-:-; huge:Available tiny:Available right:Bound classed:Bound");
-    assert!(cluster.events.contains(&"d FailedBinding: no persistent volumes available for this claim and no storage class is set".into()));
+    assert_eq!(
+        cluster.summary(),
+        "a=right:Bound b=-:- c=classed:Bound d=-:-; huge:Available tiny:Available right:Bound \
+         classed:Bound"
+    );
+    assert!(
+        cluster.events.contains(
+            &"d FailedBinding: no persistent volumes available for this \
+         claim and no storage class is set"
+                .into()
+        )
+    );
     assert_eq!(cluster.claims[0]["status"]["capacity"]["storage"], "2Gi");
     cluster.volumes[0]["metadata"]["labels"] = json!({"kind": "fast"});
     cluster.settle();
@@ -184,13 +251,30 @@ fn honors_explicit_bindings() {
             claim("z", json!({"volumeName": "own"})),
             claim("none", json!({"volumeName": "absent"})),
         ],
-        volumes: vec![volume("small", "1Mi", json!({})), volume("own", "1Gi", json!({})), volume("kept", "1Gi", pre_bound)],
+        volumes: vec![
+            volume("small", "1Mi", json!({})),
+            volume("own", "1Gi", json!({})),
+            volume("kept", "1Gi", pre_bound),
+        ],
         ..Cluster::default()
     };
     cluster.settle();
-    assert_eq!(cluster.summary(), "wrong=small:- right=own:Bound z=own:- none=absent:-; small:Available own:Bound kept:Available");
-    assert_eq!(cluster.events[0], "wrong VolumeMismatch: Cannot bind to requested volume \"small\": requested PV is too small");
-    assert!(cluster.events.iter().any(|text| text == "z FailedBinding: volume \"own\" already bound to a different claim."));
+    assert_eq!(
+        cluster.summary(),
+        "wrong=small:- right=own:Bound z=own:- none=absent:-; \
+         small:Available own:Bound kept:Available"
+    );
+    assert_eq!(
+        cluster.events[0],
+        "wrong VolumeMismatch: Cannot bind to requested volume \"small\": requested PV is too small"
+    );
+    assert!(
+        cluster
+            .events
+            .iter()
+            .any(|text| text
+                == "z FailedBinding: volume \"own\" already bound to a different claim.")
+    );
     cluster.claims.push(claim("later", json!({})));
     cluster.settle();
     assert!(cluster.summary().contains("later=kept:Bound"), "{}", cluster.summary());
@@ -205,24 +289,47 @@ fn provisions_and_erases_directories() {
             ..Cluster::default()
         };
         cluster.settle();
-        assert_eq!(cluster.summary().contains("a=pvc-uid-a:Bound"), binds_immediately, "{mode}: {}", cluster.summary());
+        assert_eq!(
+            cluster.summary().contains("a=pvc-uid-a:Bound"),
+            binds_immediately,
+            "{mode}: {}",
+            cluster.summary()
+        );
         cluster.use_claim("a", false);
         cluster.settle();
-        assert_eq!(cluster.summary().contains("a=pvc-uid-a:Bound"), binds_immediately, "{mode}: {}", cluster.summary());
+        assert_eq!(
+            cluster.summary().contains("a=pvc-uid-a:Bound"),
+            binds_immediately,
+            "{mode}: {}",
+            cluster.summary()
+        );
         cluster.select_node("a", "b");
         cluster.settle();
         assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
-        assert_eq!(cluster.volumes[0]["spec"]["hostPath"]["type"], "Directory", "recreating it would hide data loss");
+        assert_eq!(
+            cluster.volumes[0]["spec"]["hostPath"]["type"], "Directory",
+            "recreating it would hide data loss"
+        );
         cluster.use_claim("a", true);
         delete(&mut cluster.claims[0]);
         cluster.settle();
         assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a Pod uses it");
-        cluster.usage.insert(("n".into(), "a".into()), Usage { has_scheduled_pod: true, ..Usage::default() });
+        cluster.usage.insert(
+            ("n".into(), "a".into()),
+            Usage { has_scheduled_pod: true, ..Usage::default() },
+        );
         cluster.settle();
-        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a terminated Pod still references it");
+        assert_eq!(
+            cluster.summary(),
+            "a=pvc-uid-a:Bound; pvc-uid-a:Bound",
+            "a terminated Pod still references it"
+        );
         cluster.usage.clear();
         cluster.settle();
-        assert_eq!((cluster.summary().as_str(), cluster.erased.as_slice()), ("; ", &["/data/pvc-uid-a".to_owned()][..]));
+        assert_eq!(
+            (cluster.summary().as_str(), cluster.erased.as_slice()),
+            ("; ", &["/data/pvc-uid-a".to_owned()][..])
+        );
     }
 }
 
@@ -231,23 +338,39 @@ fn erases_directory_when_volume_is_deleted_first() {
     // (node of the directory, whether it is removed)
     for (node, erased) in [("b", true), ("gone", false)] {
         let mut cluster = provisioned();
-        let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]);
+        let terms = json!([{
+            "matchExpressions": [{
+                "key": "kubernetes.io/hostname",
+                "operator": "In",
+                "values": [node],
+            }],
+        }]);
         merge(
             &mut cluster.volumes[0],
-            &json!({"metadata": {"finalizers": [VOLUME_PROTECTION]}, "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}}),
+            &json!({
+                "metadata": {"finalizers": [VOLUME_PROTECTION]},
+                "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}},
+            }),
         );
         delete(&mut cluster.volumes[0]);
         cluster.settle();
         assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
         delete(&mut cluster.claims[0]);
         cluster.settle();
-        assert_eq!((cluster.summary().as_str(), !cluster.erased.is_empty()), ("; ", erased), "{node}");
+        assert_eq!(
+            (cluster.summary().as_str(), !cluster.erased.is_empty()),
+            ("; ", erased),
+            "{node}"
+        );
     }
 }
 
 /// Returns a cluster with a claim `a` bound to a provisioned volume.
 fn provisioned() -> Cluster {
-    let (claims, classes) = (vec![claim("a", json!({"storageClassName": "local"}))], vec![class("local", PROVISIONER, "Immediate")]);
+    let (claims, classes) = (
+        vec![claim("a", json!({"storageClassName": "local"}))],
+        vec![class("local", PROVISIONER, "Immediate")],
+    );
     let mut cluster = Cluster { claims, classes, ..Cluster::default() };
     cluster.settle();
     cluster
@@ -267,10 +390,19 @@ fn binds_reserved_terminating_volume() {
 fn reclaiming_copy_keeps_shared_directory() {
     let mut cluster = provisioned();
     let mut copy = cluster.volumes[0].clone();
-    merge(&mut copy, &json!({"metadata": {"name": "copy"}, "spec": {"claimRef": {"name": "gone", "uid": "gone"}}}));
+    merge(
+        &mut copy,
+        &json!({
+            "metadata": {"name": "copy"},
+            "spec": {"claimRef": {"name": "gone", "uid": "gone"}},
+        }),
+    );
     cluster.volumes.push(copy);
     cluster.settle();
-    assert_eq!((cluster.summary().as_str(), cluster.erased.len()), ("a=pvc-uid-a:Bound; pvc-uid-a:Bound copy:Failed", 0));
+    assert_eq!(
+        (cluster.summary().as_str(), cluster.erased.len()),
+        ("a=pvc-uid-a:Bound; pvc-uid-a:Bound copy:Failed", 0)
+    );
 }
 
 #[test]
@@ -284,16 +416,23 @@ fn provisions_only_on_provisioner_node() {
     cluster.select_node("a", "a");
     cluster.settle();
     assert_eq!(cluster.summary(), "a=-:-; ");
-    assert!(cluster.claims[0]["metadata"]["annotations"][SELECTED_NODE].is_null(), "the scheduler picks again");
+    assert!(
+        cluster.claims[0]["metadata"]["annotations"][SELECTED_NODE].is_null(),
+        "the scheduler picks again"
+    );
 }
 
 #[test]
 fn assigns_default_class_retroactively() {
-    let mut cluster = Cluster { claims: vec![claim("a", json!({})), claim("b", json!({"storageClassName": ""}))], ..Cluster::default() };
+    let mut cluster = Cluster {
+        claims: vec![claim("a", json!({})), claim("b", json!({"storageClassName": ""}))],
+        ..Cluster::default()
+    };
     cluster.settle();
     assert_eq!(cluster.summary(), "a=-:- b=-:-; ");
     let mut default = class("late", PROVISIONER, "Immediate");
-    default["metadata"]["annotations"] = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+    default["metadata"]["annotations"] =
+        json!({"storageclass.kubernetes.io/is-default-class": "true"});
     cluster.classes.push(default);
     cluster.settle();
     assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound b=-:-; pvc-uid-a:Bound");
@@ -317,8 +456,13 @@ fn binds_volumes_reserved_by_scheduler() {
         ..Cluster::default()
     };
     for (claim, volume) in [(0, 1), (1, 0)] {
-        let (claim_json, volume_json) = (cluster.claims[claim].clone(), cluster.volumes[volume].clone());
-        let patch = reservation(&piecework_codec::from_value(claim_json).unwrap(), &piecework_codec::from_value(volume_json).unwrap(), true);
+        let (claim_json, volume_json) =
+            (cluster.claims[claim].clone(), cluster.volumes[volume].clone());
+        let patch = reservation(
+            &piecework_codec::from_value(claim_json).unwrap(),
+            &piecework_codec::from_value(volume_json).unwrap(),
+            true,
+        );
         merge(&mut cluster.volumes[volume], &patch);
     }
     // The scheduler has not set the selected node yet.
@@ -329,18 +473,34 @@ fn binds_volumes_reserved_by_scheduler() {
 #[test]
 fn binds_volume_on_selected_node() {
     let on = |node: &str| {
-        let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]);
-        json!({"storageClassName": "disks", "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}})
+        let terms = json!([{
+            "matchExpressions": [{
+                "key": "kubernetes.io/hostname",
+                "operator": "In",
+                "values": [node],
+            }],
+        }]);
+        json!({
+            "storageClassName": "disks",
+            "nodeAffinity": {"required": {"nodeSelectorTerms": terms}},
+        })
     };
     let mut cluster = Cluster {
-        claims: vec![claim("first", json!({"storageClassName": "disks"})), claim("second", json!({"storageClassName": "disks"}))],
+        claims: vec![
+            claim("first", json!({"storageClassName": "disks"})),
+            claim("second", json!({"storageClassName": "disks"})),
+        ],
         volumes: vec![volume("on-a", "1Gi", on("a")), volume("on-b", "2Gi", on("b"))],
         classes: vec![class("disks", NO_PROVISIONER, "WaitForFirstConsumer")],
         ..Cluster::default()
     };
     cluster.use_claim("first", false);
     cluster.settle();
-    assert_eq!(cluster.summary(), "first=-:- second=-:-; on-a:Available on-b:Available", "no node is selected yet");
+    assert_eq!(
+        cluster.summary(),
+        "first=-:- second=-:-; on-a:Available on-b:Available",
+        "no node is selected yet"
+    );
     cluster.select_node("first", "b");
     cluster.settle();
     assert_eq!(cluster.summary(), "first=on-b:Bound second=-:-; on-a:Available on-b:Bound");
@@ -367,7 +527,10 @@ fn reports_provisioning_and_reclaim_failures() {
             claim("d", json!({"storageClassName": "other"})),
             claim("f", json!({"storageClassName": "late"})),
         ],
-        volumes: vec![volume("v", "1Gi", json!({})), volume("w", "1Gi", json!({"persistentVolumeReclaimPolicy": "Delete"}))],
+        volumes: vec![
+            volume("v", "1Gi", json!({})),
+            volume("w", "1Gi", json!({"persistentVolumeReclaimPolicy": "Delete"})),
+        ],
         classes: vec![
             class("none", "kubernetes.io/no-provisioner", "Immediate"),
             class("late", "kubernetes.io/no-provisioner", "WaitForFirstConsumer"),
@@ -378,14 +541,22 @@ fn reports_provisioning_and_reclaim_failures() {
     cluster.claims.push(claim("e", json!({"volumeName": "w"})));
     cluster.use_claim("f", false);
     cluster.settle();
-    assert!(cluster.summary().starts_with("a=v:Bound b=-:- c=-:- d=-:- f=-:- e=w:Bound"), "{}", cluster.summary());
+    assert!(
+        cluster.summary().starts_with("a=v:Bound b=-:- c=-:- d=-:- f=-:- e=w:Bound"),
+        "{}",
+        cluster.summary()
+    );
     for part in [
         "b ProvisioningFailed: no volume plugin matched name: kubernetes.io/no-provisioner",
         "c ProvisioningFailed: storageclass.storage.k8s.io \"absent\" not found",
         "d ExternalProvisioning: Waiting for a volume",
         "f WaitForPodScheduled: waiting for pod p to be scheduled",
     ] {
-        assert!(cluster.events.iter().any(|text| text.starts_with(part)), "{part}: {:?}", cluster.events);
+        assert!(
+            cluster.events.iter().any(|text| text.starts_with(part)),
+            "{part}: {:?}",
+            cluster.events
+        );
     }
     delete(&mut cluster.volumes[0]);
     cluster.settle();
@@ -398,7 +569,11 @@ fn reports_provisioning_and_reclaim_failures() {
 
 #[test]
 fn claim_is_lost_when_volume_disappears() {
-    let mut cluster = Cluster { claims: vec![claim("a", json!({}))], volumes: vec![volume("v", "1Gi", json!({}))], ..Cluster::default() };
+    let mut cluster = Cluster {
+        claims: vec![claim("a", json!({}))],
+        volumes: vec![volume("v", "1Gi", json!({}))],
+        ..Cluster::default()
+    };
     cluster.settle();
     cluster.volumes.clear();
     cluster.settle();

@@ -7,7 +7,10 @@ use crate::mounts;
 /// Removes the Pod's cgroup and its per-data-directory parent from every hierarchy where they are
 /// empty. Blocks briefly.
 pub fn remove_empty(cgroup: &str) {
-    let hierarchies = mounts::current().unwrap_or_default().into_iter().filter(|mount| matches!(&*mount.kind, "cgroup" | "cgroup2"));
+    let hierarchies = mounts::current()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|mount| matches!(&*mount.kind, "cgroup" | "cgroup2"));
     for hierarchy in hierarchies {
         for path in Path::new(cgroup.trim_start_matches('/')).ancestors().take(2) {
             // Missing and busy cgroups are expected.

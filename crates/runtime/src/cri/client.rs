@@ -1,15 +1,19 @@
 //! A gRPC client for a CRI runtime's Unix socket. Requests are not retried.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use http::uri::{PathAndQuery, Uri};
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use tokio::net::UnixStream;
-use tonic::client::Grpc;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::{
+    Code, Request, Status,
+    client::Grpc,
+    transport::{Channel, Endpoint},
+};
 use tonic_prost::ProstCodec;
 
 use super::proto;
@@ -37,7 +41,8 @@ impl Client {
             async move { UnixStream::connect(path).await.map(TokioIo::new) }
         });
         // The URI is unused for a Unix socket.
-        let channel = Endpoint::from_static("http://localhost").connect_with_connector_lazy(connect);
+        let channel =
+            Endpoint::from_static("http://localhost").connect_with_connector_lazy(connect);
         Client { channel, socket: socket.to_owned(), timeout: CALL_TIMEOUT }
     }
 
@@ -68,7 +73,8 @@ impl Client {
     /// fails.
     pub async fn container_status(&self, id: &str) -> Result<proto::ContainerStatus, Error> {
         let request = proto::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
-        let response: proto::ContainerStatusResponse = self.runtime("ContainerStatus", request).await?;
+        let response: proto::ContainerStatusResponse =
+            self.runtime("ContainerStatus", request).await?;
         response.status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
@@ -90,20 +96,30 @@ impl Client {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let path =
-            PathAndQuery::from_maybe_shared(format!("/runtime.v1.{service}/{call}")).map_err(|error| Error::Failed(error.to_string()))?;
+        let path = PathAndQuery::from_maybe_shared(format!("/runtime.v1.{service}/{call}"))
+            .map_err(|error| Error::Failed(error.to_string()))?;
         let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let unreachable =
-            |reason: String| Error::Failed(format!("the container runtime at {} cannot be reached: {reason}", self.socket.display()));
+        let unreachable = |reason: String| {
+            Error::Failed(format!(
+                "the container runtime at {} cannot be reached: {reason}",
+                self.socket.display()
+            ))
+        };
         let response = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             grpc.unary(Request::new(request), path, ProstCodec::<Q, A>::default()).await
         };
-        let timed_out = |_| Err(Status::unavailable(format!("{call} timed out after {} s", self.timeout.as_secs())));
+        let timed_out = |_| {
+            Err(Status::unavailable(format!("{call} timed out after {} s", self.timeout.as_secs())))
+        };
         match tokio::time::timeout(self.timeout, response).await.unwrap_or_else(timed_out) {
             Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::NotFound => Err(Error::NotFound(status.message().to_owned())),
-            Err(status) if status.code() == Code::Unavailable => Err(unreachable(status.message().to_owned())),
+            Err(status) if status.code() == Code::NotFound => {
+                Err(Error::NotFound(status.message().to_owned()))
+            }
+            Err(status) if status.code() == Code::Unavailable => {
+                Err(unreachable(status.message().to_owned()))
+            }
             Err(status) => Err(Error::Failed(format!("{call}: {}", status.message()))),
         }
     }
@@ -112,8 +128,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::proto::Empty;
-    use super::*;
+    use super::{super::proto::Empty, *};
 
     #[tokio::test(start_paused = true)]
     async fn calls_to_hung_runtime_time_out() {
@@ -122,6 +137,13 @@ mod tests {
         let client = Client::new(&directory.path().join("socket"));
         let error = client.runtime::<_, Empty>("Status", Empty {}).await.unwrap_err();
         assert!(error.to_string().contains("Status timed out"), "{error}");
-        assert!(tokio::time::timeout(2 * CALL_TIMEOUT, client.without_timeout().images::<_, Empty>("PullImage", Empty {})).await.is_err());
+        assert!(
+            tokio::time::timeout(
+                2 * CALL_TIMEOUT,
+                client.without_timeout().images::<_, Empty>("PullImage", Empty {})
+            )
+            .await
+            .is_err()
+        );
     }
 }

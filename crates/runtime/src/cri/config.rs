@@ -4,7 +4,10 @@
 use std::path::Path;
 
 use super::proto::{self, StringMap};
-use crate::{ContainerSpec, Error, Propagation, SandboxSpec, Seccomp, linux::cgroup::CPU_PERIOD_MICROS, shim::confinement};
+use crate::{
+    ContainerSpec, Error, Propagation, SandboxSpec, Seccomp, linux::cgroup::CPU_PERIOD_MICROS,
+    shim::confinement,
+};
 
 /// The label that identifies the owning data directory.
 pub const ROOT: &str = "piecework.dev/root";
@@ -24,18 +27,30 @@ const CONTAINER_LABEL: &str = "io.kubernetes.container.name";
 
 fn labels(root: &str, sandbox: &SandboxSpec) -> StringMap {
     let [name, namespace, uid] = POD_LABELS.map(str::to_owned);
-    [(ROOT.to_owned(), root.to_owned()), (name, sandbox.name.clone()), (namespace, sandbox.namespace.clone()), (uid, sandbox.id.clone())]
-        .into()
+    [
+        (ROOT.to_owned(), root.to_owned()),
+        (name, sandbox.name.clone()),
+        (namespace, sandbox.namespace.clone()),
+        (uid, sandbox.id.clone()),
+    ]
+    .into()
 }
 
 fn namespaces(spec: &SandboxSpec) -> proto::NamespaceOption {
-    let pick = |host: bool| if host { proto::NamespaceMode::Node as i32 } else { proto::NamespaceMode::Pod as i32 };
+    let pick = |host: bool| {
+        if host { proto::NamespaceMode::Node as i32 } else { proto::NamespaceMode::Pod as i32 }
+    };
     let pid = match (spec.host_pid, spec.share_processes) {
         (true, _) => proto::NamespaceMode::Node as i32,
         (false, true) => proto::NamespaceMode::Pod as i32,
         (false, false) => proto::NamespaceMode::Container as i32,
     };
-    proto::NamespaceOption { network: pick(!spec.own_network), pid, ipc: pick(spec.host_ipc), target_id: String::new() }
+    proto::NamespaceOption {
+        network: pick(!spec.own_network),
+        pid,
+        ipc: pick(spec.host_ipc),
+        target_id: String::new(),
+    }
 }
 
 /// Makes the container join the PID namespace of the container with CRI ID `target`.
@@ -48,7 +63,9 @@ pub fn join_pid_namespace(config: &mut proto::ContainerConfig, target: String) {
 
 /// Returns whether `container` is an exited attempt of `spec` older than the previous attempt.
 pub fn is_stale_attempt(container: &proto::Container, spec: &ContainerSpec) -> bool {
-    let earlier = |run: &proto::ContainerMetadata| run.name == spec.name && run.attempt.saturating_add(1) < spec.attempt;
+    let earlier = |run: &proto::ContainerMetadata| {
+        run.name == spec.name && run.attempt.saturating_add(1) < spec.attempt
+    };
     container.labels.get(POD_UID) == Some(&spec.sandbox)
         && container.metadata.as_ref().is_some_and(earlier)
         && ![proto::CONTAINER_CREATED, proto::CONTAINER_RUNNING].contains(&container.state)
@@ -59,8 +76,13 @@ pub fn is_stale_attempt(container: &proto::Container, spec: &ContainerSpec) -> b
 /// # Errors
 ///
 /// Fails if `spec` cannot be serialized.
-pub fn sandbox(root: &str, spec: &SandboxSpec, cgroup: &str) -> Result<proto::PodSandboxConfig, Error> {
-    let specification = serde_json::to_string(spec).map_err(|error| Error::Failed(error.to_string()))?;
+pub fn sandbox(
+    root: &str,
+    spec: &SandboxSpec,
+    cgroup: &str,
+) -> Result<proto::PodSandboxConfig, Error> {
+    let specification =
+        serde_json::to_string(spec).map_err(|error| Error::Failed(error.to_string()))?;
     Ok(proto::PodSandboxConfig {
         metadata: Some(proto::PodSandboxMetadata {
             name: spec.name.clone(),
@@ -100,9 +122,12 @@ pub fn container(
     extra: Vec<proto::Mount>,
 ) -> Result<proto::ContainerConfig, Error> {
     let path = |path: &Path| {
-        path.to_str()
-            .map(str::to_owned)
-            .ok_or_else(|| Error::Unsupported(format!("the path {} is not UTF-8, which the container runtime needs", path.display())))
+        path.to_str().map(str::to_owned).ok_or_else(|| {
+            Error::Unsupported(format!(
+                "the path {} is not UTF-8, which the container runtime needs",
+                path.display()
+            ))
+        })
     };
     let mut mounts = extra;
     for (mount, source) in spec.mounts.iter().zip(sources) {
@@ -118,7 +143,10 @@ pub fn container(
         });
     }
     if let Some(limit) = spec.rlimits.first() {
-        return Err(Error::Unsupported(format!("the limit {} is not supported with a CRI runtime", limit.kind)));
+        return Err(Error::Unsupported(format!(
+            "the limit {} is not supported with a CRI runtime",
+            limit.kind
+        )));
     }
     let mut labels = labels(root, sandbox);
     labels.insert(CONTAINER_LABEL.into(), spec.name.clone());
@@ -129,7 +157,11 @@ pub fn container(
         image: Some(proto::ImageSpec { image: spec.image_id.clone() }),
         command: spec.args.clone(),
         working_dir: spec.working_dir.clone(),
-        envs: spec.env.iter().map(|(key, value)| proto::KeyValue { key: key.clone(), value: value.clone() }).collect(),
+        envs: spec
+            .env
+            .iter()
+            .map(|(key, value)| proto::KeyValue { key: key.clone(), value: value.clone() })
+            .collect(),
         mounts,
         labels,
         annotations: [(IMAGE.to_owned(), spec.image.clone())].into_iter().chain(terminal).collect(),
@@ -137,7 +169,10 @@ pub fn container(
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,
         tty: spec.tty,
-        linux: Some(proto::LinuxContainerConfig { resources: Some(resources(spec)), security_context: Some(security(sandbox, spec)?) }),
+        linux: Some(proto::LinuxContainerConfig {
+            resources: Some(resources(spec)),
+            security_context: Some(security(sandbox, spec)?),
+        }),
     })
 }
 
@@ -153,20 +188,37 @@ fn resources(spec: &ContainerSpec) -> proto::LinuxContainerResources {
     }
 }
 
-fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<proto::LinuxContainerSecurityContext, Error> {
+fn security(
+    sandbox: &SandboxSpec,
+    spec: &ContainerSpec,
+) -> Result<proto::LinuxContainerSecurityContext, Error> {
     let security = &spec.security;
-    let normalize = |names: &[String]| names.iter().map(|name| name.to_uppercase().trim_start_matches("CAP_").to_owned()).collect();
-    let paths = |list: &[&str]| {
-        if security.privileged || security.unmasked_proc { Vec::new() } else { list.iter().map(|path| (*path).to_owned()).collect() }
+    let normalize = |names: &[String]| {
+        names.iter().map(|name| name.to_uppercase().trim_start_matches("CAP_").to_owned()).collect()
     };
-    let (user, group) = spec.user.split_once(':').map_or((spec.user.as_str(), None), |(user, group)| (user, Some(group)));
+    let paths = |list: &[&str]| {
+        if security.privileged || security.unmasked_proc {
+            Vec::new()
+        } else {
+            list.iter().map(|path| (*path).to_owned()).collect()
+        }
+    };
+    let (user, group) = spec
+        .user
+        .split_once(':')
+        .map_or((spec.user.as_str(), None), |(user, group)| (user, Some(group)));
     // CRI has no field for a group name, so the user's primary group applies, as with the kubelet.
     let group = group.and_then(|group| group.parse::<i64>().ok());
     // containerd before version 2 silently ignores this setting.
     if security.strict_groups {
-        return Err(Error::Unsupported("supplementalGroupsPolicy Strict needs piecework's own runtime".into()));
+        return Err(Error::Unsupported(
+            "supplementalGroupsPolicy Strict needs piecework's own runtime".into(),
+        ));
     }
-    let unconfined = || proto::SecurityProfile { profile_type: proto::ProfileType::Unconfined as i32, localhost_ref: String::new() };
+    let unconfined = || proto::SecurityProfile {
+        profile_type: proto::ProfileType::Unconfined as i32,
+        localhost_ref: String::new(),
+    };
     let uid = user.parse::<i64>().ok();
     let value = |value: Option<i64>| value.map(|value| proto::Int64Value { value });
     Ok(proto::LinuxContainerSecurityContext {
@@ -188,9 +240,10 @@ fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<proto::LinuxC
         seccomp: Some(match &security.seccomp {
             Seccomp::RuntimeDefault => proto::SecurityProfile::default(),
             Seccomp::Unconfined => unconfined(),
-            Seccomp::Localhost(path) => {
-                proto::SecurityProfile { profile_type: proto::ProfileType::Localhost as i32, localhost_ref: path.display().to_string() }
-            }
+            Seccomp::Localhost(path) => proto::SecurityProfile {
+                profile_type: proto::ProfileType::Localhost as i32,
+                localhost_ref: path.display().to_string(),
+            },
         }),
     })
 }
@@ -204,7 +257,12 @@ mod tests {
     #[test]
     fn the_previous_run_is_kept() {
         const EXITED: i32 = proto::ContainerState::Exited as i32;
-        let spec = ContainerSpec { sandbox: "u".into(), name: "c".into(), attempt: 3, ..ContainerSpec::default() };
+        let spec = ContainerSpec {
+            sandbox: "u".into(),
+            name: "c".into(),
+            attempt: 3,
+            ..ContainerSpec::default()
+        };
         let rows = [
             ("u", "c", 0, EXITED, true),
             ("u", "c", 1, EXITED, true),
@@ -227,8 +285,13 @@ mod tests {
 
     #[test]
     fn converts_specs_to_cri() {
-        let sandbox_spec =
-            SandboxSpec { id: "u".into(), name: "p".into(), namespace: "n".into(), own_network: true, ..SandboxSpec::default() };
+        let sandbox_spec = SandboxSpec {
+            id: "u".into(),
+            name: "p".into(),
+            namespace: "n".into(),
+            own_network: true,
+            ..SandboxSpec::default()
+        };
         let spec = ContainerSpec {
             id: "u_c_2".into(),
             name: "c".into(),
@@ -237,26 +300,51 @@ mod tests {
             args: vec!["sh".into(), "-c".into()],
             user: "1000:2000".into(),
             log_path: "/l/c/2.log".into(),
-            mounts: vec![Mount { source: "/v".into(), target: "/t".into(), read_only: true, ..Mount::default() }],
-            resources: Resources { cpu_quota_micros: Some(50_000), memory_limit_bytes: Some(1 << 20), ..Resources::default() },
-            security: Security { add_capabilities: vec!["CAP_NET_ADMIN".into()], ..Security::default() },
+            mounts: vec![Mount {
+                source: "/v".into(),
+                target: "/t".into(),
+                read_only: true,
+                ..Mount::default()
+            }],
+            resources: Resources {
+                cpu_quota_micros: Some(50_000),
+                memory_limit_bytes: Some(1 << 20),
+                ..Resources::default()
+            },
+            security: Security {
+                add_capabilities: vec!["CAP_NET_ADMIN".into()],
+                ..Security::default()
+            },
             ..ContainerSpec::default()
         };
         let config = container("r", &sandbox_spec, &spec, &["/v".into()], Vec::new()).unwrap();
-        assert_eq!((config.log_path.as_str(), config.labels[ID].as_str(), config.labels[ROOT].as_str()), ("l/c/2.log", "u_c_2", "r"));
+        assert_eq!(
+            (config.log_path.as_str(), config.labels[ID].as_str(), config.labels[ROOT].as_str()),
+            ("l/c/2.log", "u_c_2", "r")
+        );
         assert_eq!((config.mounts[0].host_path.as_str(), config.mounts[0].readonly), ("/v", true));
         let linux = config.linux.unwrap();
         let (resources, security) = (linux.resources.unwrap(), linux.security_context.unwrap());
-        assert_eq!((resources.cpu_period, resources.cpu_quota, resources.memory_limit_in_bytes), (100_000, 50_000, 1 << 20));
-        assert_eq!((security.run_as_user.unwrap().value, security.run_as_group.unwrap().value), (1000, 2000));
-        assert_eq!((security.namespace_options.unwrap().pid, security.no_new_privs), (proto::NamespaceMode::Container as i32, true));
+        assert_eq!(
+            (resources.cpu_period, resources.cpu_quota, resources.memory_limit_in_bytes),
+            (100_000, 50_000, 1 << 20)
+        );
+        assert_eq!(
+            (security.run_as_user.unwrap().value, security.run_as_group.unwrap().value),
+            (1000, 2000)
+        );
+        assert_eq!(
+            (security.namespace_options.unwrap().pid, security.no_new_privs),
+            (proto::NamespaceMode::Container as i32, true)
+        );
         assert_eq!(security.capabilities.unwrap().add_capabilities, ["NET_ADMIN"]);
         assert!(security.masked_paths.contains(&"/proc/kcore".to_owned()));
         let named_group = ContainerSpec { user: "app:audio".into(), ..spec };
         let named_group = super::security(&sandbox_spec, &named_group).unwrap();
         assert!(named_group.run_as_username == "app" && named_group.run_as_group.is_none());
         let config = sandbox("r", &sandbox_spec, "/piecework/r/u").unwrap();
-        let decoded: SandboxSpec = serde_json::from_str(&config.annotations[SPECIFICATION]).unwrap();
+        let decoded: SandboxSpec =
+            serde_json::from_str(&config.annotations[SPECIFICATION]).unwrap();
         assert_eq!(decoded.name, "p");
     }
 }

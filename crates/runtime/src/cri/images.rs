@@ -39,7 +39,11 @@ pub trait RuntimeImages: Send + Sync {
     /// # Errors
     ///
     /// Returns the first attempt's error if all attempts fail.
-    async fn pull_image(&self, reference: &str, credentials: &[(String, String)]) -> Result<RuntimeImage, Error>;
+    async fn pull_image(
+        &self,
+        reference: &str,
+        credentials: &[(String, String)],
+    ) -> Result<RuntimeImage, Error>;
     /// Lists all images.
     ///
     /// # Errors
@@ -78,9 +82,19 @@ struct Configuration {
     stop_signal: Option<String>,
 }
 
-fn parse_image(image: proto::Image, info: &BTreeMap<String, String>) -> Result<RuntimeImage, Error> {
-    let unreadable = |error: serde_json::Error| Error::Failed(format!("the configuration of image {} cannot be read: {error}", image.id));
-    let info: Info = info.get("info").map(|text| serde_json::from_str(text)).transpose().map_err(unreadable)?.unwrap_or_default();
+fn parse_image(
+    image: proto::Image,
+    info: &BTreeMap<String, String>,
+) -> Result<RuntimeImage, Error> {
+    let unreadable = |error: serde_json::Error| {
+        Error::Failed(format!("the configuration of image {} cannot be read: {error}", image.id))
+    };
+    let info: Info = info
+        .get("info")
+        .map(|text| serde_json::from_str(text))
+        .transpose()
+        .map_err(unreadable)?
+        .unwrap_or_default();
     let config = info.image_spec.config;
     Ok(RuntimeImage {
         is_collectable: !image.pinned && !image.repo_digests.is_empty(),
@@ -104,26 +118,43 @@ fn image_spec(image: &str) -> Option<proto::ImageSpec> {
 impl RuntimeImages for CriRuntime {
     async fn image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error> {
         let request = proto::ImageStatusRequest { image: image_spec(reference), verbose: true };
-        let response: proto::ImageStatusResponse = self.client.images("ImageStatus", request).await?;
+        let response: proto::ImageStatusResponse =
+            self.client.images("ImageStatus", request).await?;
         response.image.map(|image| parse_image(image, &response.info)).transpose()
     }
 
-    async fn pull_image(&self, reference: &str, credentials: &[(String, String)]) -> Result<RuntimeImage, Error> {
+    async fn pull_image(
+        &self,
+        reference: &str,
+        credentials: &[(String, String)],
+    ) -> Result<RuntimeImage, Error> {
         // An empty user marks an OAuth 2 refresh token.
-        let attempts = credentials.iter().cloned().map(|(username, secret)| match username.is_empty() {
-            true => Some(proto::AuthConfig { identity_token: secret, ..Default::default() }),
-            false => Some(proto::AuthConfig { username, password: secret, ..Default::default() }),
-        });
+        let attempts =
+            credentials.iter().cloned().map(|(username, secret)| match username.is_empty() {
+                true => Some(proto::AuthConfig { identity_token: secret, ..Default::default() }),
+                false => {
+                    Some(proto::AuthConfig { username, password: secret, ..Default::default() })
+                }
+            });
         let mut first_error = None;
         for auth in attempts.chain([None]) {
             let request = proto::PullImageRequest { image: image_spec(reference), auth };
-            match self.client.without_timeout().images::<_, proto::PullImageResponse>("PullImage", request).await {
+            match self
+                .client
+                .without_timeout()
+                .images::<_, proto::PullImageResponse>("PullImage", request)
+                .await
+            {
                 Ok(pulled) => {
                     let id = pulled.image_ref;
-                    return self.image(&id).await?.ok_or_else(|| Error::Failed(format!("image {id} disappeared after it was pulled")));
+                    return self.image(&id).await?.ok_or_else(|| {
+                        Error::Failed(format!("image {id} disappeared after it was pulled"))
+                    });
                 }
                 // `NotFound` is reserved for sandboxes and containers.
-                Err(Error::NotFound(reason)) => drop(first_error.get_or_insert(Error::Failed(reason))),
+                Err(Error::NotFound(reason)) => {
+                    drop(first_error.get_or_insert(Error::Failed(reason)))
+                }
                 Err(error) => drop(first_error.get_or_insert(error)),
             }
         }
@@ -131,12 +162,19 @@ impl RuntimeImages for CriRuntime {
     }
 
     async fn list_images(&self) -> Result<Vec<RuntimeImage>, Error> {
-        let response: proto::ListImagesResponse = self.client.images("ListImages", proto::Empty {}).await?;
+        let response: proto::ListImagesResponse =
+            self.client.images("ListImages", proto::Empty {}).await?;
         response.images.into_iter().map(|image| parse_image(image, &BTreeMap::new())).collect()
     }
 
     async fn remove_image(&self, id: &str) -> Result<(), Error> {
-        self.client.images::<_, proto::Empty>("RemoveImage", proto::RemoveImageRequest { image: image_spec(id) }).await.map(drop)
+        self.client
+            .images::<_, proto::Empty>(
+                "RemoveImage",
+                proto::RemoveImageRequest { image: image_spec(id) },
+            )
+            .await
+            .map(drop)
     }
 }
 
@@ -148,15 +186,26 @@ mod tests {
     #[test]
     fn parses_image_status() {
         let text = r#"{"chainID":"sha256:2","imageSpec":{"architecture":"amd64","config":{"Env":["PATH=/bin"],"Cmd":["sh"],"User":"app","StopSignal":"SIGINT"}}}"#;
-        let image =
-            proto::Image { id: "sha256:1".into(), repo_tags: vec!["docker.io/library/a:1".into()], size: 7, ..proto::Image::default() };
-        let found = parse_image(image.clone(), &BTreeMap::from([("info".to_owned(), text.to_owned())])).unwrap();
+        let image = proto::Image {
+            id: "sha256:1".into(),
+            repo_tags: vec!["docker.io/library/a:1".into()],
+            size: 7,
+            ..proto::Image::default()
+        };
+        let found =
+            parse_image(image.clone(), &BTreeMap::from([("info".to_owned(), text.to_owned())]))
+                .unwrap();
         assert_eq!(
             (found.id.as_str(), found.cmd, found.env, found.user.as_str()),
             ("sha256:1", vec!["sh".to_owned()], vec!["PATH=/bin".to_owned()], "app")
         );
-        assert_eq!((found.stop_signal.as_deref(), found.entrypoint.len(), found.references.len()), (Some("SIGINT"), 0, 1));
+        assert_eq!(
+            (found.stop_signal.as_deref(), found.entrypoint.len(), found.references.len()),
+            (Some("SIGINT"), 0, 1)
+        );
         assert_eq!(parse_image(image.clone(), &BTreeMap::new()).unwrap().cmd.len(), 0);
-        assert!(parse_image(image, &BTreeMap::from([("info".to_owned(), "{".to_owned())])).is_err());
+        assert!(
+            parse_image(image, &BTreeMap::from([("info".to_owned(), "{".to_owned())])).is_err()
+        );
     }
 }

@@ -40,11 +40,23 @@ pub async fn rotate_all(client: Client, mut listed: watch::Receiver<Arc<States>>
 async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, Log>) -> Result<(), Error> {
     let log = match logs.entry(id.to_owned()) {
         Entry::Occupied(entry) => entry.into_mut(),
-        Entry::Vacant(new) => new.insert(Log { path: client.container_status(id).await?.log_path.into(), is_reopened: false }),
+        Entry::Vacant(new) => new.insert(Log {
+            path: client.container_status(id).await?.log_path.into(),
+            is_reopened: false,
+        }),
     };
     let (path, was_reopened) = (log.path.clone(), std::mem::take(&mut log.is_reopened));
-    if blocking(move || rotate_if_full(&path, was_reopened).context(|| format!("rotate {}", path.display()))).await? {
-        client.runtime::<_, proto::Empty>("ReopenContainerLog", proto::ContainerId { container_id: id.to_owned() }).await?;
+    if blocking(move || {
+        rotate_if_full(&path, was_reopened).context(|| format!("rotate {}", path.display()))
+    })
+    .await?
+    {
+        client
+            .runtime::<_, proto::Empty>(
+                "ReopenContainerLog",
+                proto::ContainerId { container_id: id.to_owned() },
+            )
+            .await?;
     }
     log.is_reopened = true;
     Ok(())
@@ -70,7 +82,11 @@ mod tests {
         let file = fs::File::create(&path)?;
         assert!(!rotate_if_full(&path, false)?, "a new, empty log needs no reopening");
         file.set_len(log_rotation::MAX_FILE_BYTES)?;
-        assert!(rotate_if_full(&path, true)? && rotate_if_full(&path, false)? && !rotate_if_full(&path, true)?);
+        assert!(
+            rotate_if_full(&path, true)?
+                && rotate_if_full(&path, false)?
+                && !rotate_if_full(&path, true)?
+        );
         assert_eq!(log_rotation::list_rotated(&path)?, [1]);
         Ok(())
     }

@@ -34,8 +34,8 @@ use tokio::sync::watch;
 
 use self::{client::Client, pod_files::PodFiles, relist::States};
 use crate::{
-    ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus,
-    SandboxUsage, clock,
+    ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process,
+    Runtime, SandboxSpec, SandboxStatus, SandboxUsage, clock,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
     linux::{
@@ -82,17 +82,25 @@ impl CriRuntime {
     pub async fn open(socket: &Path, root: &Path) -> Result<Arc<Self>, Error> {
         let client = Client::new(socket);
         let version: proto::VersionResponse = client.runtime("Version", proto::Empty {}).await?;
-        if let Some(reason) = readiness::not_ready_reason(&client.runtime("Status", proto::StatusRequest { verbose: true }).await?) {
-            return Err(Error::Unsupported(format!("the container runtime at {} {reason}", socket.display())));
+        if let Some(reason) = readiness::not_ready_reason(
+            &client.runtime("Status", proto::StatusRequest { verbose: true }).await?,
+        ) {
+            return Err(Error::Unsupported(format!(
+                "the container runtime at {} {reason}",
+                socket.display()
+            )));
         }
         std::fs::create_dir_all(root).context(|| format!("create {}", root.display()))?;
-        let directories = Directories::new(std::fs::canonicalize(root).context(|| format!("open {}", root.display()))?);
+        let directories = Directories::new(
+            std::fs::canonicalize(root).context(|| format!("open {}", root.display()))?,
+        );
         let root = directories.cgroup_root().rsplit('/').next().unwrap_or_default().to_owned();
         let states = relist::start(client.clone(), root.clone());
         let version = format!("{}://{}", version.runtime_name, version.runtime_version);
         let existing = sandboxes(&client, &root, None).await?;
         let addresses = service_network::addresses(&existing);
-        let (used, network_directories) = (addresses.values().copied().collect(), directories.clone());
+        let (used, network_directories) =
+            (addresses.values().copied().collect(), directories.clone());
         let network = blocking(move || {
             let network = Network::new(network_directories, used)?;
             network.remove_leaked_veths([])?;
@@ -100,10 +108,23 @@ impl CriRuntime {
         });
         let network = Arc::new(network.await?);
         let addresses = Mutex::new(addresses);
-        let runtime = CriRuntime { client, layout: hierarchy::detect()?, directories, network, addresses, root, version, states };
-        for uid in list_names(&runtime.pods_directory())?.iter().filter(|uid| !existing.iter().any(|sandbox| pod_uid(sandbox) == *uid)) {
+        let runtime = CriRuntime {
+            client,
+            layout: hierarchy::detect()?,
+            directories,
+            network,
+            addresses,
+            root,
+            version,
+            states,
+        };
+        for uid in list_names(&runtime.pods_directory())?
+            .iter()
+            .filter(|uid| !existing.iter().any(|sandbox| pod_uid(sandbox) == *uid))
+        {
             if let Err(error) = runtime.remove_host_resources(uid).await {
-                tracing::warn!(uid, %error, "failed to clean up Pod leftovers from an earlier crash; will retry at the next start");
+                tracing::warn!(uid, %error, "failed to clean up Pod leftovers from an earlier \
+                     crash; will retry at the next start");
             }
         }
         Ok(Arc::new(runtime))
@@ -117,7 +138,12 @@ impl CriRuntime {
     pub async fn stop_sandboxes(&self) -> Result<(), Error> {
         for sandbox in self.sandboxes(None).await? {
             ignore_not_found(
-                self.client.runtime::<_, proto::Empty>("StopPodSandbox", proto::PodSandboxId { pod_sandbox_id: sandbox.id }).await,
+                self.client
+                    .runtime::<_, proto::Empty>(
+                        "StopPodSandbox",
+                        proto::PodSandboxId { pod_sandbox_id: sandbox.id },
+                    )
+                    .await,
             )?;
         }
         Ok(())
@@ -139,13 +165,16 @@ impl CriRuntime {
     }
 
     fn files(&self, sandbox: &str) -> Result<PodFiles, Error> {
-        Ok(PodFiles(self.pods_directory().join(crate::linux::state::directories::validate_id(sandbox)?)))
+        Ok(PodFiles(
+            self.pods_directory().join(crate::linux::state::directories::validate_id(sandbox)?),
+        ))
     }
 
     /// Removes a Pod's address, cgroup and files. Its sandboxes must already be removed.
     async fn remove_host_resources(&self, uid: &str) -> Result<(), Error> {
         self.release_address(uid).await;
-        let (files, layout, cgroup) = (self.files(uid)?, self.layout.clone(), self.directories.cgroup_sandbox(uid));
+        let (files, layout, cgroup) =
+            (self.files(uid)?, self.layout.clone(), self.directories.cgroup_sandbox(uid));
         blocking(move || {
             hierarchy::kill(&layout, &cgroup)?;
             hierarchy::remove(&layout, &cgroup)?;
@@ -161,7 +190,8 @@ impl CriRuntime {
 
     async fn sandbox_status(&self, id: &str) -> Result<proto::PodSandboxStatus, Error> {
         let request = proto::PodSandboxId { pod_sandbox_id: id.to_owned() };
-        let response: proto::PodSandboxStatusResponse = self.client.runtime("PodSandboxStatus", request).await?;
+        let response: proto::PodSandboxStatusResponse =
+            self.client.runtime("PodSandboxStatus", request).await?;
         response.status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
@@ -187,17 +217,27 @@ impl CriRuntime {
     /// Like `find`, but returns `NotFound` unless the container is running.
     async fn find_running(&self, id: &str) -> Result<proto::Container, Error> {
         let container = self.find(id).await?;
-        if container.state == proto::CONTAINER_RUNNING { Ok(container) } else { Err(Error::NotFound(id.to_owned())) }
+        if container.state == proto::CONTAINER_RUNNING {
+            Ok(container)
+        } else {
+            Err(Error::NotFound(id.to_owned()))
+        }
     }
 
-    async fn container_status(&self, cri_id: &str, sandbox: &str) -> Result<ContainerStatus, Error> {
+    async fn container_status(
+        &self,
+        cri_id: &str,
+        sandbox: &str,
+    ) -> Result<ContainerStatus, Error> {
         let status = self.client.container_status(cri_id).await?;
         let id = status.labels.get(config::ID).cloned().unwrap_or_default();
         let metadata = status.metadata.clone().unwrap_or_default();
         let state = match status.state {
             // A container in the unknown state may still be running. `wait_container` kills it.
             proto::CONTAINER_RUNNING | proto::CONTAINER_CREATED | proto::CONTAINER_UNKNOWN => {
-                ContainerState::Running { started_at: to_timestamp(status.started_at).unwrap_or_else(clock::now) }
+                ContainerState::Running {
+                    started_at: to_timestamp(status.started_at).unwrap_or_else(clock::now),
+                }
             }
             _ => {
                 let files = self.files(sandbox)?;
@@ -216,12 +256,19 @@ impl CriRuntime {
 
     /// Returns the status after `StartContainer`, or `None` if the container is still in the
     /// created state.
-    async fn status_after_start(&self, spec: &ContainerSpec, cri_id: &str, start_failure: Option<&Error>) -> Result<Option<ContainerStatus>, Error> {
+    async fn status_after_start(
+        &self,
+        spec: &ContainerSpec,
+        cri_id: &str,
+        start_failure: Option<&Error>,
+    ) -> Result<Option<ContainerStatus>, Error> {
         if start_failure.is_some() && self.find(&spec.id).await?.state == proto::CONTAINER_CREATED {
             return Ok(None);
         }
         let mut status = self.container_status(cri_id, &spec.sandbox).await?;
-        if let (ContainerState::Exited(Exit { start_error: Some(reason), .. }), Some(error)) = (&mut status.state, start_failure) {
+        if let (ContainerState::Exited(Exit { start_error: Some(reason), .. }), Some(error)) =
+            (&mut status.state, start_failure)
+        {
             *reason = error.to_string();
         }
         Ok(Some(status))
@@ -232,27 +279,46 @@ impl CriRuntime {
         let status = self.sandbox_status(&sandbox.id).await?;
         let ip = status.network.map(|network| network.ip).filter(|ip| !ip.is_empty());
         let id = pod_uid(sandbox).to_owned();
-        Ok(SandboxStatus { id, ip, created_at: to_timestamp(status.created_at).unwrap_or_else(clock::now), containers: BTreeMap::new() })
+        Ok(SandboxStatus {
+            id,
+            ip,
+            created_at: to_timestamp(status.created_at).unwrap_or_else(clock::now),
+            containers: BTreeMap::new(),
+        })
     }
 
     async fn run_sandbox(&self, spec: &SandboxSpec) -> Result<proto::PodSandbox, Error> {
-        let (layout, cgroup, resources) = (self.layout.clone(), self.directories.cgroup_sandbox(&spec.id), spec.resources.clone());
+        let (layout, cgroup, resources) = (
+            self.layout.clone(),
+            self.directories.cgroup_sandbox(&spec.id),
+            spec.resources.clone(),
+        );
         let (cgroup_path, PodFiles(directory)) = (cgroup.clone(), self.files(&spec.id)?);
         blocking(move || {
             // Create the directory first: after a crash, it is how the agent finds the other
             // resources.
-            std::fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
+            std::fs::create_dir_all(&directory)
+                .context(|| format!("create {}", directory.display()))?;
             hierarchy::create_for(&layout, &cgroup_path, |_| true)?;
             hierarchy::apply_sandbox_limits(&layout, &cgroup_path, &resources)
         })
         .await?;
         let mut config = config::sandbox(&self.root, spec, &cgroup)?;
         let address = self.reserve_address(spec).await?;
-        config.annotations.extend(address.map(|address| (service_network::ADDRESS.to_owned(), address.to_string())));
+        config.annotations.extend(
+            address.map(|address| (service_network::ADDRESS.to_owned(), address.to_string())),
+        );
         let (metadata, annotations) = (config.metadata.clone(), config.annotations.clone());
-        let started: proto::PodSandboxId =
-            self.client.runtime("RunPodSandbox", proto::RunPodSandboxRequest { config: Some(config) }).await?;
-        Ok(proto::PodSandbox { id: started.pod_sandbox_id, metadata, state: proto::SANDBOX_READY, annotations })
+        let started: proto::PodSandboxId = self
+            .client
+            .runtime("RunPodSandbox", proto::RunPodSandboxRequest { config: Some(config) })
+            .await?;
+        Ok(proto::PodSandbox {
+            id: started.pod_sandbox_id,
+            metadata,
+            state: proto::SANDBOX_READY,
+            annotations,
+        })
     }
 
     /// Removes all but the last exited attempt, like the kubelet, so that a restart loop cannot
@@ -261,7 +327,12 @@ impl CriRuntime {
         let mut all = relist::list(&self.client, &self.root).await?;
         all.retain(|container| config::is_stale_attempt(container, spec));
         for container in all {
-            self.client.runtime::<_, proto::Empty>("RemoveContainer", proto::ContainerId { container_id: container.id }).await?;
+            self.client
+                .runtime::<_, proto::Empty>(
+                    "RemoveContainer",
+                    proto::ContainerId { container_id: container.id },
+                )
+                .await?;
             if let Some(id) = container.labels.get(config::ID).cloned() {
                 let files = self.files(&spec.sandbox)?;
                 blocking(move || files.remove_container(&id)).await?;
@@ -274,15 +345,22 @@ impl CriRuntime {
         if spec.attempt > 1
             && let Err(error) = self.prune_earlier_attempts(spec).await
         {
-            tracing::warn!(container = spec.id, %error, "failed to remove earlier container attempts; will retry at the next start");
+            tracing::warn!(
+                container = spec.id,
+                %error,
+                "failed to remove earlier container attempts; will retry at the next start"
+            );
         }
         let sandboxes = self.sandboxes(Some(&spec.sandbox)).await?;
-        let sandbox =
-            sandboxes.iter().find(|sandbox| sandbox.state == proto::SANDBOX_READY).ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
+        let sandbox = sandboxes
+            .iter()
+            .find(|sandbox| sandbox.state == proto::SANDBOX_READY)
+            .ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         let status = self.sandbox_status(&sandbox.id).await?;
-        let text = status.annotations.get(config::SPECIFICATION).map(String::as_str).unwrap_or_default();
-        let sandbox_spec: SandboxSpec =
-            serde_json::from_str(text).map_err(|error| Error::Failed(format!("sandbox {}: {error}", spec.sandbox)))?;
+        let text =
+            status.annotations.get(config::SPECIFICATION).map(String::as_str).unwrap_or_default();
+        let sandbox_spec: SandboxSpec = serde_json::from_str(text)
+            .map_err(|error| Error::Failed(format!("sandbox {}: {error}", spec.sandbox)))?;
         let files = self.files(&spec.sandbox)?;
         let owned_spec = spec.clone();
         let prepare = move || {
@@ -291,16 +369,25 @@ impl CriRuntime {
         };
         let (sources, extra) = blocking(prepare).await?;
         let mut config = config::container(&self.root, &sandbox_spec, spec, &sources, extra)?;
-        if let Some(other) = spec.target_container.as_deref().filter(|_| !sandbox_spec.share_processes) {
+        if let Some(other) =
+            spec.target_container.as_deref().filter(|_| !sandbox_spec.share_processes)
+        {
             config::join_pid_namespace(&mut config, self.find_running(other).await?.id);
         }
         // A privileged container may be added to an unprivileged Pod. The runtime checks the flag
         // in this request.
-        let sandbox_spec = SandboxSpec { privileged: sandbox_spec.privileged || spec.security.privileged, ..sandbox_spec };
+        let sandbox_spec = SandboxSpec {
+            privileged: sandbox_spec.privileged || spec.security.privileged,
+            ..sandbox_spec
+        };
         let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.id.clone(),
             config: Some(config),
-            sandbox_config: Some(config::sandbox(&self.root, &sandbox_spec, &self.directories.cgroup_sandbox(&spec.sandbox))?),
+            sandbox_config: Some(config::sandbox(
+                &self.root,
+                &sandbox_spec,
+                &self.directories.cgroup_sandbox(&spec.sandbox),
+            )?),
         };
         let created: proto::ContainerId = self.client.runtime("CreateContainer", request).await?;
         Ok(created.container_id)
@@ -308,10 +395,16 @@ impl CriRuntime {
 }
 
 /// Lists the sandboxes of the Pod `uid`, or of all Pods.
-async fn sandboxes(client: &Client, root: &str, uid: Option<&str>) -> Result<Vec<proto::PodSandbox>, Error> {
+async fn sandboxes(
+    client: &Client,
+    root: &str,
+    uid: Option<&str>,
+) -> Result<Vec<proto::PodSandbox>, Error> {
     let label_selector = [(config::ROOT.to_owned(), root.to_owned())].into();
-    let request = proto::ListPodSandboxRequest { filter: Some(proto::PodSandboxFilter { label_selector }) };
-    let mut all: Vec<proto::PodSandbox> = client.runtime::<_, proto::ListPodSandboxResponse>("ListPodSandbox", request).await?.items;
+    let request =
+        proto::ListPodSandboxRequest { filter: Some(proto::PodSandboxFilter { label_selector }) };
+    let mut all: Vec<proto::PodSandbox> =
+        client.runtime::<_, proto::ListPodSandboxResponse>("ListPodSandbox", request).await?.items;
     all.retain(|sandbox| uid.is_none_or(|uid| pod_uid(sandbox) == uid));
     Ok(all)
 }
@@ -364,7 +457,8 @@ impl Runtime for CriRuntime {
 
     async fn not_ready_reason(&self) -> Option<String> {
         match self.client.runtime("Status", proto::StatusRequest { verbose: false }).await {
-            Ok(response) => readiness::not_ready_reason(&response).map(|reason| format!("the container runtime {reason}")),
+            Ok(response) => readiness::not_ready_reason(&response)
+                .map(|reason| format!("the container runtime {reason}")),
             Err(error) => Some(error.to_string()),
         }
     }
@@ -410,8 +504,14 @@ impl Runtime for CriRuntime {
         };
         let mut start_failure = None;
         if state == proto::CONTAINER_CREATED {
-            start_failure =
-                self.client.runtime::<_, proto::Empty>("StartContainer", proto::ContainerId { container_id: cri_id.clone() }).await.err();
+            start_failure = self
+                .client
+                .runtime::<_, proto::Empty>(
+                    "StartContainer",
+                    proto::ContainerId { container_id: cri_id.clone() },
+                )
+                .await
+                .err();
         }
         // Retry, since the runtime may just be restarting and an error would imply that nothing is
         // running.
@@ -423,9 +523,16 @@ impl Runtime for CriRuntime {
                 }
             }
         };
-        let status = tokio::time::timeout(START_OUTCOME_TIMEOUT, outcome).await.unwrap_or(Ok(None))?;
-        status
-            .ok_or_else(|| start_failure.unwrap_or_else(|| Error::Failed(format!("timed out waiting for the container runtime to report the state of {}", spec.id))))
+        let status =
+            tokio::time::timeout(START_OUTCOME_TIMEOUT, outcome).await.unwrap_or(Ok(None))?;
+        status.ok_or_else(|| {
+            start_failure.unwrap_or_else(|| {
+                Error::Failed(format!(
+                    "timed out waiting for the container runtime to report the state of {}",
+                    spec.id
+                ))
+            })
+        })
     }
 
     async fn wait_container(&self, id: &str) -> Result<Exit, Error> {
@@ -444,8 +551,14 @@ impl Runtime for CriRuntime {
             }
             // Wait until a relist no longer reports the container as running.
             loop {
-                states.changed().await.map_err(|_| Error::Failed("the container relist task has stopped".into()))?;
-                let now = states.borrow_and_update().as_ref().map(|states| states.get(&container.id).copied());
+                states
+                    .changed()
+                    .await
+                    .map_err(|_| Error::Failed("the container relist task has stopped".into()))?;
+                let now = states
+                    .borrow_and_update()
+                    .as_ref()
+                    .map(|states| states.get(&container.id).copied());
                 if let Some(other) = now.filter(|state| *state != Some(proto::CONTAINER_RUNNING)) {
                     listed_state = other;
                     break;
@@ -456,9 +569,14 @@ impl Runtime for CriRuntime {
 
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error> {
         let container = self.find(id).await?;
-        let request = |timeout| proto::StopContainerRequest { container_id: container.id.clone(), timeout };
+        let request =
+            |timeout| proto::StopContainerRequest { container_id: container.id.clone(), timeout };
         if signal == libc::SIGKILL {
-            return self.client.runtime::<_, proto::Empty>("StopContainer", request(0)).await.map(drop);
+            return self
+                .client
+                .runtime::<_, proto::Empty>("StopContainer", request(0))
+                .await
+                .map(drop);
         }
         if signal != crate::IMAGE_STOP_SIGNAL && self.signal_directly(&container.id, signal).await {
             return Ok(());
@@ -487,7 +605,11 @@ impl Runtime for CriRuntime {
             stderr: !spec.tty,
         };
         let response: proto::StreamingResponse = self.client.runtime("Exec", request).await?;
-        streams::connect(&response.url, StreamOptions { stdin: spec.stdin, stdout: true, stderr: !spec.tty, tty: spec.tty }).await
+        streams::connect(
+            &response.url,
+            StreamOptions { stdin: spec.stdin, stdout: true, stderr: !spec.tty, tty: spec.tty },
+        )
+        .await
     }
 
     fn detaches_after_input(&self) -> bool {
@@ -497,9 +619,16 @@ impl Runtime for CriRuntime {
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, Error> {
         let container = self.find_running(id).await?;
         let tty = container.annotations.contains_key(config::TERMINAL);
-        let request = proto::AttachRequest { container_id: container.id, stdin, tty, stdout: true, stderr: !tty };
+        let request = proto::AttachRequest {
+            container_id: container.id,
+            stdin,
+            tty,
+            stdout: true,
+            stderr: !tty,
+        };
         let response: proto::StreamingResponse = self.client.runtime("Attach", request).await?;
-        streams::connect(&response.url, StreamOptions { stdin, stdout: true, stderr: !tty, tty }).await
+        streams::connect(&response.url, StreamOptions { stdin, stdout: true, stderr: !tty, tty })
+            .await
     }
 
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
@@ -507,10 +636,14 @@ impl Runtime for CriRuntime {
         let found = found.first().ok_or_else(|| Error::NotFound(sandbox.to_owned()))?;
         let address = self.describe_sandbox(found).await?.ip.and_then(|ip| ip.parse().ok());
         let namespace = self.network_namespace(&found.id).await?;
-        if namespace.is_none() && found.annotations.get(config::SPECIFICATION).is_none_or(|text| has_own_network(text)) {
+        if namespace.is_none()
+            && found.annotations.get(config::SPECIFICATION).is_none_or(|text| has_own_network(text))
+        {
             // The Pod's loopback is unreachable without its namespace, so connect to the Pod IP.
             let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED);
-            let stream = tokio::net::TcpStream::connect((address, port)).await.context(|| format!("connect to port {port}"))?;
+            let stream = tokio::net::TcpStream::connect((address, port))
+                .await
+                .context(|| format!("connect to port {port}"))?;
             return Ok(Box::new(stream));
         }
         dial::connect_in(namespace, address, port).await
@@ -543,7 +676,9 @@ impl Runtime for CriRuntime {
         let mut all: BTreeMap<String, SandboxStatus> = BTreeMap::new();
         let mut uids = BTreeMap::new();
         for sandbox in self.sandboxes(None).await? {
-            let Some(status) = ignore_not_found(self.describe_sandbox(&sandbox).await)? else { continue };
+            let Some(status) = ignore_not_found(self.describe_sandbox(&sandbox).await)? else {
+                continue;
+            };
             uids.insert(sandbox.id, status.id.clone());
             all.entry(status.id.clone()).or_insert(status);
         }
@@ -553,7 +688,10 @@ impl Runtime for CriRuntime {
             if container.state == proto::CONTAINER_CREATED {
                 continue;
             }
-            let Some(status) = ignore_not_found(self.container_status(&container.id, uid).await)? else { continue };
+            let Some(status) = ignore_not_found(self.container_status(&container.id, uid).await)?
+            else {
+                continue;
+            };
             if let Some(sandbox) = all.get_mut(uid) {
                 sandbox.containers.insert(status.id.clone(), status);
             }

@@ -11,11 +11,12 @@ use std::{
 };
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-
-use super::proto;
 use piecework_fs::remove_tree;
 
-use crate::{ContainerSpec, Error, SandboxSpec, error::Context as _, linux, shim::rootfs::sub_path};
+use super::proto;
+use crate::{
+    ContainerSpec, Error, SandboxSpec, error::Context as _, linux, shim::rootfs::sub_path,
+};
 
 /// Maximum size of a termination message (API reference, Container).
 const MAX_MESSAGE_BYTES: u64 = 4096;
@@ -39,9 +40,13 @@ fn check_recursive_read_only(volume: &crate::Mount) -> Result<(), Error> {
     }
     let step = || format!("list the mounts below {}", volume.source.display());
     let source = fs::canonicalize(&volume.source).context(step)?;
-    let mut mount_points = crate::mounts::current().context(step)?.into_iter().map(|mount| mount.mount_point);
+    let mut mount_points =
+        crate::mounts::current().context(step)?.into_iter().map(|mount| mount.mount_point);
     match mount_points.find(|point| point.starts_with(&source) && *point != source) {
-        Some(point) => Err(Error::Unsupported(format!("recursiveReadOnly: a CRI runtime would leave {} writable", point.display()))),
+        Some(point) => Err(Error::Unsupported(format!(
+            "recursiveReadOnly: a CRI runtime would leave {} writable",
+            point.display()
+        ))),
         None => Ok(()),
     }
 }
@@ -55,12 +60,17 @@ impl PodFiles {
     /// # Errors
     ///
     /// Fails if a file cannot be written.
-    pub fn write_etc(&self, spec: &SandboxSpec, address: Option<std::net::Ipv4Addr>) -> Result<(), Error> {
+    pub fn write_etc(
+        &self,
+        spec: &SandboxSpec,
+        address: Option<std::net::Ipv4Addr>,
+    ) -> Result<(), Error> {
         let directory = self.0.join(ETC);
         let step = || format!("write {}", directory.display());
         fs::create_dir_all(&directory).context(step)?;
         for file in linux::sandbox::etc_files(spec, address) {
-            fs::write(directory.join(file.target.trim_start_matches("/etc/")), file.content).context(step)?;
+            fs::write(directory.join(file.target.trim_start_matches("/etc/")), file.content)
+                .context(step)?;
         }
         Ok(())
     }
@@ -92,7 +102,11 @@ impl PodFiles {
             let step = || format!("create {}", path.display());
             fs::write(&path, b"").context(step)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).context(step)?;
-            mounts.push(proto::Mount { container_path: target.clone(), host_path: path.display().to_string(), ..proto::Mount::default() });
+            mounts.push(proto::Mount {
+                container_path: target.clone(),
+                host_path: path.display().to_string(),
+                ..proto::Mount::default()
+            });
         }
         Ok(mounts)
     }
@@ -108,7 +122,8 @@ impl PodFiles {
             None => check_recursive_read_only(volume).map(|()| volume.source.clone()),
             Some(relative_path) => {
                 let mount_point = self.0.join(SUB_PATHS).join(format!("{}-{index}", spec.id));
-                self.bind(&volume.source, relative_path, &mount_point).context(|| format!("mount subPath {relative_path:?} at {}", volume.target))?;
+                self.bind(&volume.source, relative_path, &mount_point)
+                    .context(|| format!("mount subPath {relative_path:?} at {}", volume.target))?;
                 Ok(mount_point)
             }
         };
@@ -125,7 +140,8 @@ impl PodFiles {
         } else {
             drop(fs::File::create(mount_point)?)
         }
-        mount(Some(&source), mount_point, None::<&str>, MsFlags::MS_BIND, None::<&str>).map_err(Into::into)
+        mount(Some(&source), mount_point, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+            .map_err(Into::into)
     }
 
     /// Returns the container's termination message, or an empty string if there is none.
@@ -198,8 +214,15 @@ mod tests {
     fn recursive_read_only_is_rejected_only_with_submounts() {
         let directory = tempfile::tempdir().unwrap();
         let resolve = |source: &Path| {
-            let volume = crate::Mount { source: source.into(), recursive_read_only: true, ..crate::Mount::default() };
-            PodFiles(directory.path().into()).resolve_sources(&ContainerSpec { mounts: vec![volume], ..ContainerSpec::default() })
+            let volume = crate::Mount {
+                source: source.into(),
+                recursive_read_only: true,
+                ..crate::Mount::default()
+            };
+            PodFiles(directory.path().into()).resolve_sources(&ContainerSpec {
+                mounts: vec![volume],
+                ..ContainerSpec::default()
+            })
         };
         assert!(resolve(directory.path()).is_ok());
         assert!(resolve(Path::new("/")).unwrap_err().to_string().contains("recursiveReadOnly"));

@@ -31,7 +31,12 @@ pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>
             }
             match list(&client, &root).await {
                 Ok(containers) => {
-                    let states = Arc::new(containers.into_iter().map(|container| (container.id, container.state)).collect());
+                    let states = Arc::new(
+                        containers
+                            .into_iter()
+                            .map(|container| (container.id, container.state))
+                            .collect(),
+                    );
                     sender.send_replace(Some(Arc::clone(&states)));
                     log_sender.send_replace(states);
                 }
@@ -49,7 +54,8 @@ pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>
 /// Fails if the RPC fails.
 pub async fn list(client: &Client, root: &str) -> Result<Vec<proto::Container>, crate::Error> {
     let label_selector = [(config::ROOT.to_owned(), root.to_owned())].into();
-    let request = proto::ListContainersRequest { filter: Some(proto::ContainerFilter { label_selector }) };
+    let request =
+        proto::ListContainersRequest { filter: Some(proto::ContainerFilter { label_selector }) };
     let response: proto::ListContainersResponse = client.runtime("ListContainers", request).await?;
     Ok(response.containers)
 }

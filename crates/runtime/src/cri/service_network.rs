@@ -15,7 +15,7 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use super::{CriRuntime, blocking, proto, pod_uid};
+use super::{CriRuntime, blocking, pod_uid, proto};
 use crate::{
     Error, SandboxSpec,
     error::Context as _,
@@ -27,7 +27,10 @@ pub const ADDRESS: &str = "piecework.dev/services-address";
 
 /// Returns the addresses in use, by Pod UID.
 pub fn addresses(sandboxes: &[proto::PodSandbox]) -> BTreeMap<String, Ipv4Addr> {
-    sandboxes.iter().filter_map(|sandbox| Some((pod_uid(sandbox).to_owned(), address(&sandbox.annotations)?))).collect()
+    sandboxes
+        .iter()
+        .filter_map(|sandbox| Some((pod_uid(sandbox).to_owned(), address(&sandbox.annotations)?)))
+        .collect()
 }
 
 /// Returns the address assigned to a sandbox, if any.
@@ -38,19 +41,31 @@ fn address(annotations: &proto::StringMap) -> Option<Ipv4Addr> {
 impl CriRuntime {
     /// Reserves an address for a Pod that has no sandbox yet. Returns `None` for host-network Pods
     /// or if Services are disabled.
-    pub(super) async fn reserve_address(&self, spec: &SandboxSpec) -> Result<Option<Ipv4Addr>, Error> {
+    pub(super) async fn reserve_address(
+        &self,
+        spec: &SandboxSpec,
+    ) -> Result<Option<Ipv4Addr>, Error> {
         if !spec.own_network {
             return Ok(None);
         }
         self.release_address(&spec.id).await;
         let network = Arc::clone(&self.network);
-        let address = blocking(move || network.has_services().then(|| network.reserve(None)).transpose()).await?;
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).extend(address.map(|address| (spec.id.clone(), address)));
+        let address =
+            blocking(move || network.has_services().then(|| network.reserve(None)).transpose())
+                .await?;
+        self.addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(address.map(|address| (spec.id.clone(), address)));
         Ok(address)
     }
 
-    async fn verbose_sandbox_status(&self, sandbox: &str) -> Result<proto::PodSandboxStatusResponse, Error> {
-        let request = proto::PodSandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: true };
+    async fn verbose_sandbox_status(
+        &self,
+        sandbox: &str,
+    ) -> Result<proto::PodSandboxStatusResponse, Error> {
+        let request =
+            proto::PodSandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: true };
         self.client.runtime("PodSandboxStatus", request).await
     }
 
@@ -62,9 +77,14 @@ impl CriRuntime {
     /// Adds the second interface to a sandbox, using the annotated address. Idempotent.
     pub(super) async fn attach_service_network(&self, sandbox: &str) -> Result<(), Error> {
         let response = self.verbose_sandbox_status(sandbox).await?;
-        let Some(address) = response.status.and_then(|status| address(&status.annotations)) else { return Ok(()) };
+        let Some(address) = response.status.and_then(|status| address(&status.annotations)) else {
+            return Ok(());
+        };
         let Some(namespace) = network_namespace(&response.info) else {
-            tracing::warn!("Pod cannot reach Services: {} did not report its network namespace", self.version);
+            tracing::warn!(
+                "Pod cannot reach Services: {} did not report its network namespace",
+                self.version
+            );
             return Ok(());
         };
         let network = Arc::clone(&self.network);
@@ -74,7 +94,8 @@ impl CriRuntime {
             let mut host = HostNetlink::open()?;
             let step = || format!("enter {}", namespace.display());
             let attach = || {
-                setns(File::open(&namespace).context(step)?.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
+                setns(File::open(&namespace).context(step)?.as_fd(), CloneFlags::CLONE_NEWNET)
+                    .context(step)?;
                 network.attach(Link::Services, address, &mut host)
             };
             crate::namespace_scope::run_in_thread(attach).context(step)?
@@ -112,7 +133,9 @@ mod tests {
         let text = r#"{"pid": 7, "runtimeSpec": {"linux": {"namespaces": [{"type": "pid"}, {"type": "network", "path": "/var/run/netns/cni-1"}]}}}"#;
         let info = |text: &str| [("info".to_owned(), text.to_owned())].into();
         assert_eq!(network_namespace(&info(text)), Some("/var/run/netns/cni-1".into()));
-        for other in ["", "{}", r#"{"runtimeSpec": {"linux": {"namespaces": [{"type": "network"}]}}}"#] {
+        for other in
+            ["", "{}", r#"{"runtimeSpec": {"linux": {"namespaces": [{"type": "network"}]}}}"#]
+        {
             assert_eq!(network_namespace(&info(other)), None, "{other}");
         }
     }

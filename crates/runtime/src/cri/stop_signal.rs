@@ -14,9 +14,16 @@ impl CriRuntime {
     /// Signals the init process of the container with this CRI ID. Returns `false` if that process
     /// is unknown or not visible.
     pub(super) async fn signal_directly(&self, container: &str, signal: i32) -> bool {
-        let request = proto::ContainerStatusRequest { container_id: container.to_owned(), verbose: true };
-        let response = self.client.runtime::<_, proto::ContainerStatusResponse>("ContainerStatus", request).await;
-        response.ok().and_then(|response| init_pid(&response.info)).is_some_and(|pid| send(pid, container, signal).unwrap_or(false))
+        let request =
+            proto::ContainerStatusRequest { container_id: container.to_owned(), verbose: true };
+        let response = self
+            .client
+            .runtime::<_, proto::ContainerStatusResponse>("ContainerStatus", request)
+            .await;
+        response
+            .ok()
+            .and_then(|response| init_pid(&response.info))
+            .is_some_and(|pid| send(pid, container, signal).unwrap_or(false))
     }
 }
 
@@ -29,7 +36,8 @@ fn init_pid(info: &proto::StringMap) -> Option<i32> {
 fn send(pid: i32, container: &str, signal: i32) -> io::Result<bool> {
     // Open the pidfd before checking the cgroup, so that PID reuse cannot redirect the signal.
     let pidfd = process::pidfd_open(pid)?;
-    Ok(fs::read_to_string(format!("/proc/{pid}/cgroup"))?.contains(container) && process::send_signal(pidfd.as_fd(), signal)?)
+    Ok(fs::read_to_string(format!("/proc/{pid}/cgroup"))?.contains(container)
+        && process::send_signal(pidfd.as_fd(), signal)?)
 }
 
 #[cfg(test)]
@@ -38,8 +46,14 @@ mod tests {
 
     #[test]
     fn signals_only_processes_in_the_container() {
-        for (text, expected) in [(r#"{"pid": 7}"#, Some(7)), (r#"{"pid": 0}"#, None), ("{}", None), ("", None)] {
-            assert_eq!(init_pid(&[("info".to_owned(), text.to_owned())].into()), expected, "{text}");
+        for (text, expected) in
+            [(r#"{"pid": 7}"#, Some(7)), (r#"{"pid": 0}"#, None), ("{}", None), ("", None)]
+        {
+            assert_eq!(
+                init_pid(&[("info".to_owned(), text.to_owned())].into()),
+                expected,
+                "{text}"
+            );
         }
         let own_pid = i32::try_from(std::process::id()).unwrap();
         assert!(!send(own_pid, "5c1e0f7a9b3d", libc::SIGKILL).unwrap());

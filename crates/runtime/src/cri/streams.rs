@@ -36,14 +36,17 @@ pub async fn connect(url: &str, streams: StreamOptions) -> Result<Process, Error
         stdout: call.stdout.take().map(forward_output),
         stderr: call.stderr.take().map(forward_output),
         terminal: call.resize.take().map(forward_resizes),
-        exit: Box::pin(async move { end.exit_code().await.map_err(|error| Error::Failed(error.to_string())) }),
+        exit: Box::pin(async move {
+            end.exit_code().await.map_err(|error| Error::Failed(error.to_string()))
+        }),
     })
 }
 
 /// Runs a command with `ExecSync`, which returns the output on exit. Probes and hooks use this to
 /// avoid a connection per run.
 pub fn exec_sync(client: &Client, container_id: String, cmd: Vec<String>) -> Process {
-    let (client, request) = (client.without_timeout(), proto::ExecSyncRequest { container_id, cmd });
+    let (client, request) =
+        (client.without_timeout(), proto::ExecSyncRequest { container_id, cmd });
     let (mut out, stdout) = duplex(PIPE_BYTES);
     let (mut err, stderr) = duplex(PIPE_BYTES);
     let (mut exit_sender, exit) = oneshot::channel();
@@ -63,8 +66,16 @@ pub fn exec_sync(client: &Client, container_id: String, cmd: Vec<String>) -> Pro
         // The receiver may have been dropped.
         let _ = exit_sender.send(response);
     });
-    let exit = async move { exit.await.unwrap_or_else(|_| Err(Error::Failed("exec was canceled".into()))) };
-    Process { stdin: None, stdout: Some(Box::new(stdout)), stderr: Some(Box::new(stderr)), terminal: None, exit: Box::pin(exit) }
+    let exit = async move {
+        exit.await.unwrap_or_else(|_| Err(Error::Failed("exec was canceled".into())))
+    };
+    Process {
+        stdin: None,
+        stdout: Some(Box::new(stdout)),
+        stderr: Some(Box::new(stderr)),
+        terminal: None,
+        exit: Box::pin(exit),
+    }
 }
 
 async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, Error> {
@@ -75,8 +86,9 @@ async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, Error> 
         return Err(failure(format!("{url:?} is not a local http URL")));
     };
     let stream = TcpStream::connect(authority.as_str()).await.context(step)?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| failure(error.to_string()))?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| failure(error.to_string()))?;
     tokio::spawn(connection.with_upgrades());
     let request = Request::post(uri.path_and_query().map_or("/", |path| path.as_str()))
         .header(header::HOST, authority.as_str())
@@ -86,7 +98,8 @@ async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, Error> 
         .header(header::CONTENT_LENGTH, 0)
         .body(String::new())
         .map_err(|error| failure(error.to_string()))?;
-    let response = sender.send_request(request).await.map_err(|error| failure(error.to_string()))?;
+    let response =
+        sender.send_request(request).await.map_err(|error| failure(error.to_string()))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(failure(format!("unexpected status {}", response.status())));
     }
@@ -98,7 +111,11 @@ fn forward_input(outgoing: Outgoing) -> Input {
     tokio::spawn(async move {
         let mut buffer = Vec::with_capacity(PIPE_BYTES);
         while task_end.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
-            if outgoing.send(std::mem::replace(&mut buffer, Vec::with_capacity(PIPE_BYTES)).into()).await.is_err() {
+            if outgoing
+                .send(std::mem::replace(&mut buffer, Vec::with_capacity(PIPE_BYTES)).into())
+                .await
+                .is_err()
+            {
                 return;
             }
         }

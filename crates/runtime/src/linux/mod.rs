@@ -15,8 +15,6 @@ pub(crate) mod shims;
 pub mod state;
 pub mod watch;
 
-pub use privileges::check_privileges;
-
 use std::{
     collections::BTreeMap,
     fs,
@@ -24,6 +22,8 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
+
+pub use privileges::check_privileges;
 
 use self::{
     cgroup::{Layout, shared::SharedCgroup},
@@ -34,7 +34,8 @@ use self::{
     state::{directories::Directories, intent_files::IntentFiles, locks::Locks},
 };
 use crate::{
-    ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit, Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
+    ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit, Runtime,
+    SandboxSpec, SandboxStatus, SandboxUsage,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
 };
@@ -133,7 +134,8 @@ impl LinuxRuntime {
     /// If a process cannot be killed.
     pub async fn stop_sandboxes(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
-        blocking(move || cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root())).await
+        blocking(move || cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root()))
+            .await
     }
 
     /// Removes the bridge, masquerading and parent cgroups if no sandboxes remain. Call this on
@@ -188,7 +190,9 @@ fn create_base_layer(base: &Path) -> Result<(), Error> {
 }
 
 /// Runs blocking work, such as mounts, kills and syncs, on the blocking thread pool.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
 }
 

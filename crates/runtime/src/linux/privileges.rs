@@ -17,22 +17,34 @@ const MIN_KERNEL: (u32, u32) = (5, 12);
 pub fn check_privileges() -> Result<(), Error> {
     let unsupported = |text: String| Err(Error::Unsupported(text));
     if !nix::unistd::geteuid().is_root() {
-        return unsupported("containers need root: run piecework with sudo, or start the server with --no-agent".into());
+        return unsupported(
+            "containers need root: run piecework with sudo, or start the server with --no-agent"
+                .into(),
+        );
     }
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = effective_capabilities(&status).unwrap_or(0);
-    if let Some((_, name)) = REQUIRED_CAPABILITIES.iter().find(|(bit, _)| effective & (1 << bit) == 0) {
+    if let Some((_, name)) =
+        REQUIRED_CAPABILITIES.iter().find(|(bit, _)| effective & (1 << bit) == 0)
+    {
         return unsupported(format!(
-            "{name} is missing: run piecework on the host or in a privileged container, or start the server with --no-agent"
+            "{name} is missing: run piecework on the host or in a privileged container, or start \
+             the server with --no-agent"
         ));
     }
-    if let Some((major, minor)) = kernel_release::current().filter(|version| *version < MIN_KERNEL) {
+    if let Some((major, minor)) = kernel_release::current().filter(|version| *version < MIN_KERNEL)
+    {
         let (min_major, min_minor) = MIN_KERNEL;
-        return unsupported(format!("Linux {major}.{minor} is too old for containers: {min_major}.{min_minor} or newer is needed"));
+        return unsupported(format!(
+            "Linux {major}.{minor} is too old for containers: {min_major}.{min_minor} or newer is \
+             needed"
+        ));
     }
     // Opening a context also loads the module, which may not have happened yet on this host.
     if let Err(error) = mount::filesystem_context("overlay") {
-        return unsupported(format!("the kernel has no overlay filesystem ({error}): run `modprobe overlay` to see why"));
+        return unsupported(format!(
+            "the kernel has no overlay filesystem ({error}): run `modprobe overlay` to see why"
+        ));
     }
     hierarchy::detect().map(|_| ())
 }
@@ -48,7 +60,10 @@ mod tests {
 
     #[test]
     fn parses_effective_capabilities() {
-        assert_eq!(effective_capabilities("Name:\tx\nCapEff:\t000001ffffffffff\n"), Some(0x1ff_ffff_ffff));
+        assert_eq!(
+            effective_capabilities("Name:\tx\nCapEff:\t000001ffffffffff\n"),
+            Some(0x1ff_ffff_ffff)
+        );
         assert_eq!(effective_capabilities("Name:\tx\n"), None);
     }
 }

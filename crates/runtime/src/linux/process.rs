@@ -53,7 +53,14 @@ impl ProcessIdentity {
         match start_time(self.pid) {
             Ok(time) => Ok((time == self.start_time).then_some(fd)),
             // The process is gone, or the PID now belongs to another user.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM)) => Ok(None),
+            Err(error)
+                if matches!(
+                    error.raw_os_error(),
+                    Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM)
+                ) =>
+            {
+                Ok(None)
+            }
             // Mistaking an error such as `EMFILE` for an exit would get the container killed.
             Err(error) => Err(error),
         }
@@ -142,11 +149,13 @@ pub fn read_proc_file(pid: i32, file: &str) -> io::Result<String> {
 
 fn start_time(pid: i32) -> io::Result<u64> {
     let stat = read_proc_file(pid, "stat")?;
-    parse_start_time(&stat).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc/PID/stat"))
+    parse_start_time(&stat)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc/PID/stat"))
 }
 
 fn parse_start_time(stat: &str) -> Option<u64> {
-    // The second field is the command in parentheses and may itself hold spaces and parentheses: count from the last one.
+    // The second field is the command in parentheses and may itself hold spaces and parentheses:
+    // count from the last one.
     let (_, rest) = stat.rsplit_once(')')?;
     rest.split_ascii_whitespace().nth(19)?.parse().ok()
 }
@@ -154,7 +163,9 @@ fn parse_start_time(stat: &str) -> Option<u64> {
 /// Returns the host's boot ID.
 pub fn boot_id() -> &'static str {
     static BOOT: OnceLock<String> = OnceLock::new();
-    BOOT.get_or_init(|| fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned())
+    BOOT.get_or_init(|| {
+        fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+    })
 }
 
 #[cfg(test)]
@@ -175,7 +186,12 @@ mod tests {
     fn detects_pid_reuse() {
         let me = ProcessIdentity::from_pid(std::process::id() as i32).unwrap();
         assert!(me.open().unwrap().is_some());
-        assert!(ProcessIdentity { start_time: me.start_time + 1, ..me.clone() }.open().unwrap().is_none());
+        assert!(
+            ProcessIdentity { start_time: me.start_time + 1, ..me.clone() }
+                .open()
+                .unwrap()
+                .is_none()
+        );
         assert!(ProcessIdentity { boot: "another boot".into(), ..me }.open().unwrap().is_none());
     }
 }

@@ -14,7 +14,8 @@ const EVENT_BYTES: usize = 4096;
 pub struct DirectoryWatch(Option<RegisteredFd>);
 
 impl DirectoryWatch {
-    /// Watches for `changes` (`IN_*` bits of inotify(7)), and for the directory's removal or rename.
+    /// Watches for `changes` (`IN_*` bits of inotify(7)), and for the directory's removal or
+    /// rename.
     ///
     /// # Errors
     ///
@@ -22,7 +23,10 @@ impl DirectoryWatch {
     pub fn new(directory: &Path, changes: u32) -> io::Result<Self> {
         let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let watch = DirectoryWatch(Some(RegisteredFd::new(fd, Interest::READABLE)?));
-        let flags = WatchFlags::from_bits_retain(changes) | WatchFlags::DELETE_SELF | WatchFlags::MOVE_SELF | WatchFlags::ONLYDIR;
+        let flags = WatchFlags::from_bits_retain(changes)
+            | WatchFlags::DELETE_SELF
+            | WatchFlags::MOVE_SELF
+            | WatchFlags::ONLYDIR;
         inotify::add_watch(watch.fd().get_ref(), directory, flags)?;
         Ok(watch)
     }
@@ -33,7 +37,11 @@ impl DirectoryWatch {
     ///
     /// Fails if the events cannot be read.
     pub async fn changed(&self) -> io::Result<()> {
-        self.fd().async_io(Interest::READABLE, |fd| Ok(rustix::io::read(fd, &mut [0u8; EVENT_BYTES]).map(drop)?)).await
+        self.fd()
+            .async_io(Interest::READABLE, |fd| {
+                Ok(rustix::io::read(fd, &mut [0u8; EVENT_BYTES]).map(drop)?)
+            })
+            .await
     }
 
     fn fd(&self) -> &RegisteredFd {

@@ -22,7 +22,8 @@ pub const MASKED_PATHS: &[&str] = &[
 ];
 
 /// Paths that are remounted read-only.
-pub const READ_ONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+pub const READ_ONLY_PATHS: &[&str] =
+    &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// `nosuid`, `nodev`, `noexec`.
 const DATA_ONLY: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
@@ -40,7 +41,12 @@ pub const SHARED_MEMORY: BaseMount = ("/dev/shm", "tmpfs", DATA_ONLY, "mode=1777
 pub const MOUNTS: &[BaseMount] = &[
     ("/proc", "proc", DATA_ONLY, ""),
     ("/dev", "tmpfs", MsFlags::MS_NOSUID.union(MsFlags::MS_STRICTATIME), "mode=755,size=65536k"),
-    ("/dev/pts", "devpts", MsFlags::MS_NOSUID.union(MsFlags::MS_NOEXEC), "newinstance,ptmxmode=0666,mode=0620,gid=5"),
+    (
+        "/dev/pts",
+        "devpts",
+        MsFlags::MS_NOSUID.union(MsFlags::MS_NOEXEC),
+        "newinstance,ptmxmode=0666,mode=0620,gid=5",
+    ),
     ("/dev/mqueue", "mqueue", DATA_ONLY, ""),
     SHARED_MEMORY,
     ("/sys", "sysfs", DATA_ONLY.union(MsFlags::MS_RDONLY), ""),
@@ -64,7 +70,8 @@ pub struct DeviceRule {
 
 impl fmt::Display for DeviceRule {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [major, minor] = [self.major, self.minor].map(|number| number.map_or("*".to_owned(), |number| number.to_string()));
+        let [major, minor] = [self.major, self.minor]
+            .map(|number| number.map_or("*".to_owned(), |number| number.to_string()));
         write!(formatter, "{} {major}:{minor} {}", self.kind, self.access)
     }
 }
@@ -72,8 +79,14 @@ impl fmt::Display for DeviceRule {
 /// Returns the allowlist: `mknod` for any device, and full access to PTYs and `DEVICES`.
 pub fn device_rules() -> Vec<DeviceRule> {
     let wildcard = |kind, major, access| DeviceRule { kind, major, minor: None, access };
-    let exact = |(major, minor): &(u32, u32)| DeviceRule { kind: 'c', major: Some(*major), minor: Some(*minor), access: "rwm" };
-    let general = [wildcard('c', None, "m"), wildcard('b', None, "m"), wildcard('c', Some(136), "rwm")];
+    let exact = |(major, minor): &(u32, u32)| DeviceRule {
+        kind: 'c',
+        major: Some(*major),
+        minor: Some(*minor),
+        access: "rwm",
+    };
+    let general =
+        [wildcard('c', None, "m"), wildcard('b', None, "m"), wildcard('c', Some(136), "rwm")];
     general.into_iter().chain(DEVICES.iter().map(exact)).collect()
 }
 

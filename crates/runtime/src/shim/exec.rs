@@ -64,7 +64,9 @@ pub fn run(directory: &Path, control: UnixStream) -> u8 {
     // Processes that the program left in the background still use its filter.
     let Some(_slot) = claim_lingering_slot(&directory.join(records::RUNNING)) else { return 0 };
     while let Some(active) = listener {
-        listener = wait_for([Some(active.poll_fd())]).ok().and_then(|[events]| active.handle(events, None));
+        listener = wait_for([Some(active.poll_fd())])
+            .ok()
+            .and_then(|[events]| active.handle(events, None));
     }
     0
 }
@@ -73,7 +75,13 @@ pub fn run(directory: &Path, control: UnixStream) -> u8 {
 fn claim_lingering_slot(record: &Path) -> Option<File> {
     let file = File::options().write(true).open(record).ok()?;
     let is_claimed = (0..MAX_LINGERING_SHIMS).any(|slot| {
-        let lock = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: libc::SEEK_SET as i16, l_start: slot, l_len: 1, l_pid: 0 };
+        let lock = libc::flock {
+            l_type: libc::F_WRLCK as i16,
+            l_whence: libc::SEEK_SET as i16,
+            l_start: slot,
+            l_len: 1,
+            l_pid: 0,
+        };
         fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&lock)).is_ok()
     });
     is_claimed.then_some(file)
@@ -106,18 +114,23 @@ impl Plan {
             return self.unified.as_deref();
         }
         let path = self.intent.cgroup_for(self.layout, controller);
-        self.layout.directory(controller, path).is_some_and(|directory| directory.exists()).then_some(path)
+        self.layout
+            .directory(controller, path)
+            .is_some_and(|directory| directory.exists())
+            .then_some(path)
     }
 }
 
 fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
-    let streams = control::receive_descriptors(control).context(|| "receive the stdio descriptors".into())?;
+    let streams =
+        control::receive_descriptors(control).context(|| "receive the stdio descriptors".into())?;
     let request = control::read_request(control).context(|| "read the request".into())?;
     let plan = build_plan(directory, &request)?;
     // Container processes cannot inspect a non-dumpable process through `/proc`.
     prctl::set_dumpable(false).context(|| "make the shim non-dumpable".into())?;
     // This affects only future children.
-    setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID).context(|| "join the container's PID namespace".into())?;
+    setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID)
+        .context(|| "join the container's PID namespace".into())?;
     let cgroup = hierarchy::open_clone_target(plan.layout, |controller| plan.cgroup(controller))?;
     let work = |report: BorrowedFd<'_>| child_main(&plan, &streams, control, report);
     let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
@@ -127,7 +140,10 @@ fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
 }
 
 fn build_plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
-    fn read_record<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<T, Error> {
+    fn read_record<T: serde::de::DeserializeOwned>(
+        directory: &Path,
+        name: &str,
+    ) -> Result<T, Error> {
         let value = records::read(&directory.join(name)).context(|| format!("read {name}"))?;
         value.ok_or_else(|| Error::NotFound(directory.display().to_string()))
     }
@@ -137,7 +153,9 @@ fn build_plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
     let container = container.ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
     let layout = run::layout()?;
     let unified = match layout {
-        Layout::V2 { .. } => fs::read_to_string(format!("/proc/{}/cgroup", running.init.pid)).unwrap_or_default(),
+        Layout::V2 { .. } => {
+            fs::read_to_string(format!("/proc/{}/cgroup", running.init.pid)).unwrap_or_default()
+        }
         _ => String::new(),
     };
     let unified = cgroup::v2_path_within(&unified, &intent.cgroup).map(str::to_owned);
@@ -153,13 +171,21 @@ fn build_plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
 }
 
 /// Enters the container and executes the program. Returns only on failure, with the reason.
-fn child_main(plan: &Plan, streams: &[OwnedFd], control: &UnixStream, report: BorrowedFd<'_>) -> String {
+fn child_main(
+    plan: &Plan,
+    streams: &[OwnedFd],
+    control: &UnixStream,
+    report: BorrowedFd<'_>,
+) -> String {
     let installed = enter(plan).and_then(|()| match streams {
         _ if plan.tty => InstalledStdio::terminal(control),
         [rest @ .., stdout, stderr] => InstalledStdio::pipes(rest.first(), stdout, stderr),
         _ => Err(Error::Failed("the agent sent too few stdio descriptors".into())),
     });
-    installed.map_or_else(|error| error.to_string(), |streams| plan.program.execute(plan.user.clone(), streams, report))
+    installed.map_or_else(
+        |error| error.to_string(),
+        |streams| plan.program.execute(plan.user.clone(), streams, report),
+    )
 }
 
 fn enter(plan: &Plan) -> Result<(), Error> {
@@ -170,7 +196,8 @@ fn enter(plan: &Plan) -> Result<(), Error> {
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWNET
         | CloneFlags::CLONE_NEWCGROUP;
-    setns(plan.container.as_fd(), namespaces).context(|| "join the container's namespaces".into())?;
+    setns(plan.container.as_fd(), namespaces)
+        .context(|| "join the container's namespaces".into())?;
     setsid().context(|| "create a session".into())?;
     Ok(())
 }
@@ -192,8 +219,12 @@ fn supervise(child: &mut Child, caller: Option<&UnixStream>) {
         if !hung_up.is_empty() {
             // The child leads its process group and is not reaped yet, so the PID cannot have been
             // reused.
-            let _ = nix::sys::signal::killpg(Pid::from_raw(child.pid), nix::sys::signal::Signal::SIGKILL);
-            let _ = nix::sys::signal::kill(Pid::from_raw(child.pid), nix::sys::signal::Signal::SIGKILL);
+            let _ = nix::sys::signal::killpg(
+                Pid::from_raw(child.pid),
+                nix::sys::signal::Signal::SIGKILL,
+            );
+            let _ =
+                nix::sys::signal::kill(Pid::from_raw(child.pid), nix::sys::signal::Signal::SIGKILL);
             return;
         }
         child.serve_listener(notified);
@@ -220,7 +251,9 @@ mod tests {
     #[test]
     fn lingering_slots_are_limited() {
         let record = tempfile::NamedTempFile::new().unwrap();
-        let _slots: Vec<File> = (0..MAX_LINGERING_SHIMS).map(|_| claim_lingering_slot(record.path()).unwrap()).collect();
+        let _slots: Vec<File> = (0..MAX_LINGERING_SHIMS)
+            .map(|_| claim_lingering_slot(record.path()).unwrap())
+            .collect();
         assert!(claim_lingering_slot(record.path()).is_none());
     }
 }

@@ -58,7 +58,9 @@ pub fn dispatch(arguments: &[OsString]) -> Option<u8> {
             Err(_) => 1,
         }),
         _ => {
-            log_line(format_args!("{COMMAND}: expected `spawner` or `container DIRECTORY`; this command is internal"));
+            log_line(format_args!(
+                "{COMMAND}: expected `spawner` or `container DIRECTORY`; this command is internal"
+            ));
             Some(2)
         }
     }
@@ -83,7 +85,9 @@ const MAX_LOG_BYTES: libc::off_t = 4 << 20;
 /// Truncates instead of rotating, because all shims, including those of previous servers, hold the
 /// log open.
 fn truncate_if_full(log: impl AsFd) {
-    if nix::sys::stat::fstat(log.as_fd().as_raw_fd()).is_ok_and(|file| file.st_size >= MAX_LOG_BYTES) {
+    if nix::sys::stat::fstat(log.as_fd().as_raw_fd())
+        .is_ok_and(|file| file.st_size >= MAX_LOG_BYTES)
+    {
         let _ = nix::unistd::ftruncate(log, 0);
     }
 }
@@ -94,7 +98,8 @@ mod tests {
 
     #[test]
     fn dispatches_only_shim_commands() {
-        let dispatch_args = |args: &[&str]| dispatch(&args.iter().map(OsString::from).collect::<Vec<_>>());
+        let dispatch_args =
+            |args: &[&str]| dispatch(&args.iter().map(OsString::from).collect::<Vec<_>>());
         assert_eq!(dispatch_args(&["piecework"]), None);
         assert_eq!(dispatch_args(&["piecework", "server", "shim"]), None);
         assert_eq!(dispatch_args(&["piecework", "shim"]), Some(2));

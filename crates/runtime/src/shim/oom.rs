@@ -50,8 +50,22 @@ impl OomGroup {
             let pod = subscribe(pod)?;
             Ok([subscribe(&directory)?, pod, all_pods])
         });
-        let events = events.inspect_err(|error| super::log_line(format_args!("shim: failed to watch {cgroup} for OOM events: {error}"))).ok();
-        Some(OomGroup { layout, cgroup: cgroup.to_owned(), directory, events, totals: [0; 3], rechecks: 0, killed: false })
+        let events = events
+            .inspect_err(|error| {
+                super::log_line(format_args!(
+                    "shim: failed to watch {cgroup} for OOM events: {error}"
+                ))
+            })
+            .ok();
+        Some(OomGroup {
+            layout,
+            cgroup: cgroup.to_owned(),
+            directory,
+            events,
+            totals: [0; 3],
+            rechecks: 0,
+            killed: false,
+        })
     }
 
     /// Returns the eventfd to poll for OOM notifications.
@@ -90,20 +104,28 @@ impl OomGroup {
             *total += event.read().unwrap_or(0);
         }
         let [own, pod, all_pods] = self.totals;
-        // The limit of a Pod with one container equals that container's, and is often reached first.
+        // The limit of a Pod with one container equals that container's, and is often reached
+        // first.
         own > pod || (pod > all_pods && self.fills_pod())
     }
 
     /// Whether the container holds nine tenths of the Pod's limit, which makes it the cause.
     fn fills_pod(&self) -> bool {
-        let read = |file: &str| fs::read_to_string(self.directory.join(file)).ok()?.trim().parse::<u64>().ok();
-        read("memory.usage_in_bytes").zip(read("../memory.limit_in_bytes")).is_some_and(|(usage, limit)| usage >= limit / 10 * 9)
+        let read = |file: &str| {
+            fs::read_to_string(self.directory.join(file)).ok()?.trim().parse::<u64>().ok()
+        };
+        read("memory.usage_in_bytes")
+            .zip(read("../memory.limit_in_bytes"))
+            .is_some_and(|(usage, limit)| usage >= limit / 10 * 9)
     }
 }
 
 fn subscribe(directory: &Path) -> io::Result<EventFd> {
     let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
     let control = File::open(directory.join("memory.oom_control"))?;
-    fs::write(directory.join("cgroup.event_control"), format!("{} {}", event.as_fd().as_raw_fd(), control.as_raw_fd()))?;
+    fs::write(
+        directory.join("cgroup.event_control"),
+        format!("{} {}", event.as_fd().as_raw_fd(), control.as_raw_fd()),
+    )?;
     Ok(event)
 }

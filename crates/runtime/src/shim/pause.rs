@@ -52,20 +52,27 @@ fn spawn(directory: &Path, cgroup: &str) -> Result<(), Error> {
     let clone_target = hierarchy::open_clone_target(layout, cgroup_for)?;
     let flags = (libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64;
     let hold = |_: BorrowedFd<'_>| {
-        if let Err(message) = hierarchy::move_self(layout, cgroup_for).map_err(|error| error.to_string()).and_then(|()| drop_privileges()) {
+        if let Err(message) = hierarchy::move_self(layout, cgroup_for)
+            .map_err(|error| error.to_string())
+            .and_then(|()| drop_privileges())
+        {
             return message;
         }
         // This reports a successful start, so it must follow the privilege drop.
         sys::process::park_forever(None)
     };
     let holder = Child::start(flags, clone_target.as_ref().map(AsFd::as_fd), hold)?;
-    let holder = ProcessIdentity::from_pid(holder.pid).context(|| "read the identity of the pause process".into())?;
-    records::write(&directory.join(records::PROCESSES), &holder, false).context(|| "write processes.json".into())
+    let holder = ProcessIdentity::from_pid(holder.pid)
+        .context(|| "read the identity of the pause process".into())?;
+    records::write(&directory.join(records::PROCESSES), &holder, false)
+        .context(|| "write processes.json".into())
 }
 
 fn drop_privileges() -> Result<(), String> {
-    let step = |operation: &'static str| move |error: nix::errno::Errno| format!("{operation}: {error}");
-    let failed = |operation: &'static str| move |error: std::io::Error| format!("{operation}: {error}");
+    let step =
+        |operation: &'static str| move |error: nix::errno::Errno| format!("{operation}: {error}");
+    let failed =
+        |operation: &'static str| move |error: std::io::Error| format!("{operation}: {error}");
     empty_namespace::pivot_to_empty_root(&[]).map_err(failed("change the root"))?;
     nix::sys::stat::umask(Mode::from_bits_truncate(0o777));
     let _ = nix::sys::prctl::set_name(c"pause");

@@ -51,9 +51,12 @@ const START_REPORT_DELAY: SignedDuration = SignedDuration::from_millis(3);
 /// `linux::shims::pool`). Returns the shim's exit code.
 pub fn run_containers(mut directory: PathBuf, report: &File) -> u8 {
     for count in 1.. {
-        let Some(Completion { liveness, reusable }) = run_and_log(&directory, report) else { return 1 };
+        let Some(Completion { liveness, reusable }) = run_and_log(&directory, report) else {
+            return 1;
+        };
         let mut writer = report;
-        if !reusable || count == MAX_CONTAINERS_PER_SHIM || writer.write_all(&[pool::FREE]).is_err() {
+        if !reusable || count == MAX_CONTAINERS_PER_SHIM || writer.write_all(&[pool::FREE]).is_err()
+        {
             liveness.hold_until_exit();
             break;
         }
@@ -86,7 +89,8 @@ fn run_and_log(directory: &Path, report: &File) -> Option<Completion> {
 
 /// Appends an error to the container's `shim.log`.
 fn append_to_log(directory: &Path, error: &dyn std::fmt::Display) {
-    if let Ok(mut file) = fs::OpenOptions::new().create(true).append(true).open(directory.join(LOG)) {
+    if let Ok(mut file) = fs::OpenOptions::new().create(true).append(true).open(directory.join(LOG))
+    {
         let _ = writeln!(file, "{} {error}", clock::now());
     }
 }
@@ -109,7 +113,8 @@ fn identity() -> io::Result<ProcessIdentity> {
     static IDENTITY: OnceLock<ProcessIdentity> = OnceLock::new();
     match IDENTITY.get() {
         Some(cached) => Ok(cached.clone()),
-        None => ProcessIdentity::from_pid(std::process::id() as i32).map(|cached| IDENTITY.get_or_init(|| cached).clone()),
+        None => ProcessIdentity::from_pid(std::process::id() as i32)
+            .map(|cached| IDENTITY.get_or_init(|| cached).clone()),
     }
 }
 
@@ -119,8 +124,13 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
         .ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
     let shim = identity().context(|| "read own identity".into())?;
     let liveness = LivenessGuard::acquire(directory).context(|| "open the liveness FIFO".into())?;
-    if !records::claim(&directory.join(records::SHIM), &Claim::Shim(shim)).context(|| "claim the container".into())? {
-        return Err(Error::Failed(format!("container {} belongs to another shim or was abandoned", intent.spec.id)));
+    if !records::claim(&directory.join(records::SHIM), &Claim::Shim(shim))
+        .context(|| "claim the container".into())?
+    {
+        return Err(Error::Failed(format!(
+            "container {} belongs to another shim or was abandoned",
+            intent.spec.id
+        )));
     }
     let layout = layout()?;
     let mut attachment = None;
@@ -128,14 +138,27 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
         Ok(mut started) => {
             let record_start = || -> Result<(), Error> {
                 // The child is not reaped yet, so its PID is still valid.
-                let init = ProcessIdentity::from_pid(started.pid).context(|| "read the container's identity".into())?;
-                let running = Running { init, started_at: started.started_at, restricts_devices: started.restricts_devices };
-                records::write(&directory.join(records::RUNNING), &running, false).context(|| "write running.json".into())?;
+                let init = ProcessIdentity::from_pid(started.pid)
+                    .context(|| "read the container's identity".into())?;
+                let running = Running {
+                    init,
+                    started_at: started.started_at,
+                    restricts_devices: started.restricts_devices,
+                };
+                records::write(&directory.join(records::RUNNING), &running, false)
+                    .context(|| "write running.json".into())?;
                 notify(report);
                 Ok(())
             };
-            let report_delay = if intent.spec.always_report_start { SignedDuration::ZERO } else { START_REPORT_DELAY };
-            let (status, attached) = supervise::run_until_exit(started.container, report_delay, record_start, || kill_remaining_processes(&intent, layout))?;
+            let report_delay = if intent.spec.always_report_start {
+                SignedDuration::ZERO
+            } else {
+                START_REPORT_DELAY
+            };
+            let (status, attached) =
+                supervise::run_until_exit(started.container, report_delay, record_start, || {
+                    kill_remaining_processes(&intent, layout)
+                })?;
             attachment = Some(attached);
             Exit {
                 exit_code: status.exit_code,
@@ -152,20 +175,23 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
     };
     // Not synced. After a host crash the container counts as lost, unless its exit already reached
     // the API server.
-    let recorded = records::write(&directory.join(records::EXIT), &exit, false).context(|| "write exit.json".into());
+    let recorded = records::write(&directory.join(records::EXIT), &exit, false)
+        .context(|| "write exit.json".into());
     notify(report);
     if let Some(attachment) = attachment {
         attachment.linger();
     }
-    if let Err(error) = hierarchy::discard_for(layout, &intent.cgroup, |controller| intent.cgroup_for(layout, controller) == intent.cgroup)
-    {
+    if let Err(error) = hierarchy::discard_for(layout, &intent.cgroup, |controller| {
+        intent.cgroup_for(layout, controller) == intent.cgroup
+    }) {
         append_to_log(directory, &error);
     }
     if !rootfs_pool::may_be_reusable(&intent.root) {
         rootfs_pool::discard(&intent.root);
     }
     // As a precaution, a shim is reused only after an ordinary exit.
-    let reusable = intent.has_private_pid_namespace() && exit.start_error.is_none() && exit.signal.is_none();
+    let reusable =
+        intent.has_private_pid_namespace() && exit.start_error.is_none() && exit.signal.is_none();
     recorded.map(|()| Completion { liveness, reusable })
 }
 
@@ -193,7 +219,11 @@ struct RunningContainer {
     scratch: Scratch,
 }
 
-fn start(directory: &Path, intent: &Intent, layout: &'static Layout) -> Result<RunningContainer, Error> {
+fn start(
+    directory: &Path,
+    intent: &Intent,
+    layout: &'static Layout,
+) -> Result<RunningContainer, Error> {
     let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
     let privileged = spec.security.privileged;
     let restricts_devices = if intent.shared_cgroup.is_some() {
@@ -233,23 +263,37 @@ fn start(directory: &Path, intent: &Intent, layout: &'static Layout) -> Result<R
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
         shared: shared_mounts(intent)?,
     };
-    let log = LogFile::open(&spec.log_path).context(|| format!("open log {}", spec.log_path.display()))?;
+    let log = LogFile::open(&spec.log_path)
+        .context(|| format!("open log {}", spec.log_path.display()))?;
     let attachment = AttachServer::open(directory)?;
     let (shim_ends, child_ends) = stdio::pair(spec)?;
-    let user_record = File::create(directory.join(records::USER)).context(|| "create user.json".into())?;
-    let init = Init { intent, layout, root, program, namespaces: init::open_namespaces(intent)?, streams: child_ends, user_record };
-    let cgroup = hierarchy::open_clone_target(layout, |controller| Some(intent.cgroup_for(layout, controller)))?;
+    let user_record =
+        File::create(directory.join(records::USER)).context(|| "create user.json".into())?;
+    let init = Init {
+        intent,
+        layout,
+        root,
+        program,
+        namespaces: init::open_namespaces(intent)?,
+        streams: child_ends,
+        user_record,
+    };
+    let cgroup = hierarchy::open_clone_target(layout, |controller| {
+        Some(intent.cgroup_for(layout, controller))
+    })?;
     let flags = init::clone_flags(intent, &init.root)?;
     // In a shared PID namespace, other containers must not ptrace the child while it is still
     // privileged. The exec resets the flag.
     nix::sys::prctl::set_dumpable(false).context(|| "make the shim non-dumpable".into())?;
-    let child = Child::start(flags, cgroup.as_ref().map(|file| file.as_fd()), |report| init.run(report))?;
+    let child =
+        Child::start(flags, cgroup.as_ref().map(|file| file.as_fd()), |report| init.run(report))?;
     let started_at = clock::now();
     let scratch = init.root.scratch;
     drop(init.streams);
     let streams = shim_ends.connect().inspect_err(|_| child.kill())?;
     let pid = child.pid;
-    let container = supervise::SupervisedContainer::new(child, oom, streams, spec.stdin_once, log, attachment);
+    let container =
+        supervise::SupervisedContainer::new(child, oom, streams, spec.stdin_once, log, attachment);
     Ok(RunningContainer { container, pid, started_at, restricts_devices, scratch })
 }
 
@@ -258,7 +302,8 @@ fn shared_mounts(intent: &Intent) -> Result<Vec<(&'static str, OwnedFd)>, Error>
     let sandbox = &intent.sandbox.spec;
     let mut shared = Vec::new();
     let (target, ..) = confinement::SHARED_MEMORY;
-    let memory = if sandbox.host_ipc { Some(Path::new(target)) } else { intent.shared_memory.as_deref() };
+    let memory =
+        if sandbox.host_ipc { Some(Path::new(target)) } else { intent.shared_memory.as_deref() };
     if let Some(memory) = memory {
         shared.push((target, mount::private_tree(memory).context(|| format!("share {target}"))?));
     }
@@ -266,14 +311,24 @@ fn shared_mounts(intent: &Intent) -> Result<Vec<(&'static str, OwnedFd)>, Error>
     if rootless::is_active() && !sandbox.own_network {
         let step = || "share /sys".into();
         let tree = mount::open_tree(None, Path::new("/sys"), true).context(step)?;
-        mount::set_attributes(mount::MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, libc::MS_PRIVATE, true).context(step)?;
+        mount::set_attributes(
+            mount::MountRef::Tree(tree.as_fd()),
+            libc::MOUNT_ATTR_RDONLY,
+            libc::MS_PRIVATE,
+            true,
+        )
+        .context(step)?;
         shared.push(("/sys", tree));
     }
     Ok(shared)
 }
 
 /// Builds the container's program, setting `TERM` if it has a TTY.
-fn build_program(spec: &ContainerSpec, hostname: &str, restricts_devices: bool) -> Result<Program, Error> {
+fn build_program(
+    spec: &ContainerSpec,
+    hostname: &str,
+    restricts_devices: bool,
+) -> Result<Program, Error> {
     let mut spec = spec.clone();
     if spec.tty {
         terminal::set_default_term(&mut spec.env);

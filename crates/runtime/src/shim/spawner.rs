@@ -21,7 +21,9 @@ use std::{
 
 use nix::unistd::ForkResult;
 
-use super::{control, exec, pause, process::signals, rootfs::empty_namespace::EmptyNamespace, run, seccomp};
+use super::{
+    control, exec, pause, process::signals, rootfs::empty_namespace::EmptyNamespace, run, seccomp,
+};
 use crate::{
     linux::{
         cgroup::{Layout, device_filter},
@@ -82,7 +84,10 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
     if !rootless::is_active()
         && let Err(error) = EmptyNamespace::prepare()
     {
-        super::log_line(format_args!("spawner: failed to create the empty mount namespace; container starts will slow down as more Pods run: {error}"));
+        super::log_line(format_args!(
+            "spawner: failed to create the empty mount namespace; \
+             container starts will slow down as more Pods run: {error}"
+        ));
     }
     Ok(socket)
 }
@@ -97,7 +102,11 @@ fn seal() -> io::Error {
     };
     let copy = match sealed() {
         Ok(copy) => copy,
-        Err(error) => return io::Error::other(format!("create a read-only mount of the executable: {error}")),
+        Err(error) => {
+            return io::Error::other(format!(
+                "create a read-only mount of the executable: {error}"
+            ));
+        }
     };
     let arguments: Vec<_> = std::env::args_os().collect();
     let mut command = std::process::Command::new(format!("/proc/self/fd/{}", copy.as_raw_fd()));
@@ -133,7 +142,9 @@ fn accept_requests(socket: OwnedFd) -> io::Result<()> {
 fn run_shim(request: &[u8], report: OwnedFd) -> ! {
     let _ = nix::unistd::setsid();
     signals::restore_sigchld();
-    let code = std::panic::catch_unwind(AssertUnwindSafe(|| handle_request(request, File::from(report)))).unwrap_or(101);
+    let code =
+        std::panic::catch_unwind(AssertUnwindSafe(|| handle_request(request, File::from(report))))
+            .unwrap_or(101);
     sys::process::exit(code.into())
 }
 
@@ -141,9 +152,15 @@ fn handle_request(request: &[u8], report: File) -> u8 {
     let path = |bytes: &[u8]| Path::new(OsStr::from_bytes(bytes)).to_owned();
     match request.split_first() {
         Some((&CONTAINER, directory)) => run::run_containers(path(directory), &report),
-        Some((&EXEC, directory)) => exec::run(&path(directory), UnixStream::from(OwnedFd::from(report))),
+        Some((&EXEC, directory)) => {
+            exec::run(&path(directory), UnixStream::from(OwnedFd::from(report)))
+        }
         Some((&PAUSE, rest)) => match rest.iter().position(|byte| *byte == 0) {
-            Some(end) => pause::start(&path(&rest[..end]), &String::from_utf8_lossy(&rest[end + 1..]), report),
+            Some(end) => pause::start(
+                &path(&rest[..end]),
+                &String::from_utf8_lossy(&rest[end + 1..]),
+                report,
+            ),
             None => 2,
         },
         _ => 2,

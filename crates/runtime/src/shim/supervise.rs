@@ -44,7 +44,8 @@ pub struct SupervisedContainer {
     attachment: AttachServer,
 }
 
-/// One output stream: where it is read from, and how it is written to the log and to attached clients.
+/// One output stream: where it is read from, and how it is written to the log and to attached
+/// clients.
 struct Output {
     reader: File,
     records: Stream,
@@ -71,8 +72,19 @@ impl SupervisedContainer {
         mut attachment: AttachServer,
     ) -> Self {
         attachment.connect(streams.input, streams.terminal, stdin_once);
-        let output = |(reader, kind)| Output { reader, records: Stream::new(if kind == Kind::Stderr { "stderr" } else { "stdout" }), kind };
-        SupervisedContainer { child, oom, outputs: streams.outputs.into_iter().map(output).collect(), log, log_failed: false, attachment }
+        let output = |(reader, kind)| Output {
+            reader,
+            records: Stream::new(if kind == Kind::Stderr { "stderr" } else { "stdout" }),
+            kind,
+        };
+        SupervisedContainer {
+            child,
+            oom,
+            outputs: streams.outputs.into_iter().map(output).collect(),
+            log,
+            log_failed: false,
+            attachment,
+        }
     }
 
     /// Reads once from an output and forwards the data.
@@ -87,7 +99,9 @@ impl SupervisedContainer {
                     return CopyResult::Some(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return CopyResult::WouldBlock,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return CopyResult::WouldBlock;
+                }
                 // A PTY returns `EIO` once its last slave fd is closed.
                 Err(_) => return CopyResult::Eof,
             }
@@ -123,20 +137,29 @@ pub fn run_until_exit(
     let mut on_running = Some(on_running);
     let mut buffer = vec![0; READ_BYTES];
     loop {
-        let remaining = on_running.as_ref().and_then(|_| remaining_delay(report_delay, clock::now().duration_since(started_at)));
+        let remaining = on_running
+            .as_ref()
+            .and_then(|_| remaining_delay(report_delay, clock::now().duration_since(started_at)));
         if remaining.is_none()
             && let Some(on_running) = on_running.take()
         {
             on_running()?;
         }
-        let ready = wait(&container, remaining.map(|remaining| attach::poll_timeout(remaining.unsigned_abs())))?;
+        let ready = wait(
+            &container,
+            remaining.map(|remaining| attach::poll_timeout(remaining.unsigned_abs())),
+        )?;
         if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out)) {
             // The other processes die with init.
             let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGKILL);
         }
         container.child.serve_listener(ready.listener);
         // Read stdout first, so that errors appear after the output that led to them.
-        let closed: Vec<usize> = ready.outputs.into_iter().filter(|index| container.copy(*index, &mut buffer) == CopyResult::Eof).collect();
+        let closed: Vec<usize> = ready
+            .outputs
+            .into_iter()
+            .filter(|index| container.copy(*index, &mut buffer) == CopyResult::Eof)
+            .collect();
         // Remove in reverse to keep the indexes valid.
         for index in closed.into_iter().rev() {
             container.outputs.remove(index).records.finish(&mut container.log, clock::now());
@@ -150,13 +173,15 @@ pub fn run_until_exit(
     let (exit_code, signal) = reap(container.child.pid).context(|| "reap the container".into())?;
     // Init may have exited by itself before the shim could kill it.
     let oom_killed = container.oom.as_ref().is_some_and(OomGroup::is_out_of_memory);
-    let (exit_code, signal) = if oom_killed { (128 + libc::SIGKILL, Some(libc::SIGKILL)) } else { (exit_code, signal) };
+    let (exit_code, signal) =
+        if oom_killed { (128 + libc::SIGKILL, Some(libc::SIGKILL)) } else { (exit_code, signal) };
     let finished_at = clock::now();
     on_exit();
     for index in 0..container.outputs.len() {
         // Read at most the pipe's capacity, because another container may hold it and keep writing.
-        let capacity =
-            fcntl(container.outputs[index].reader.as_raw_fd(), FcntlArg::F_GETPIPE_SZ).ok().and_then(|bytes| usize::try_from(bytes).ok());
+        let capacity = fcntl(container.outputs[index].reader.as_raw_fd(), FcntlArg::F_GETPIPE_SZ)
+            .ok()
+            .and_then(|bytes| usize::try_from(bytes).ok());
         let mut remaining = capacity.unwrap_or(MAX_TERMINAL_DRAIN_BYTES);
         while remaining > 0
             && let CopyResult::Some(count) = container.copy(index, &mut buffer)
@@ -173,7 +198,10 @@ pub fn run_until_exit(
 
 /// Returns the time until the start must be reported, or `None` if that is due or the clock went
 /// backward.
-fn remaining_delay(report_delay: SignedDuration, elapsed: SignedDuration) -> Option<SignedDuration> {
+fn remaining_delay(
+    report_delay: SignedDuration,
+    elapsed: SignedDuration,
+) -> Option<SignedDuration> {
     (!elapsed.is_negative() && elapsed < report_delay).then(|| report_delay - elapsed)
 }
 
@@ -188,14 +216,21 @@ struct PollEvents {
 }
 
 /// Polls all fds. `timeout`, if set, must be shorter than the other timeouts.
-fn wait(container: &SupervisedContainer, timeout: Option<PollTimeout>) -> Result<PollEvents, Error> {
+fn wait(
+    container: &SupervisedContainer,
+    timeout: Option<PollTimeout>,
+) -> Result<PollEvents, Error> {
     let mut fds = vec![PollFd::new(container.child.pidfd.as_fd(), PollFlags::POLLIN)];
     // Apply backpressure while a client's queue is full.
     let outputs = if container.attachment.is_full() { &[] } else { container.outputs.as_slice() };
     fds.extend(outputs.iter().map(|output| PollFd::new(output.reader.as_fd(), PollFlags::POLLIN)));
-    let (sources, attach_fds): (Vec<_>, Vec<_>) = container.attachment.sources().into_iter().unzip();
+    let (sources, attach_fds): (Vec<_>, Vec<_>) =
+        container.attachment.sources().into_iter().unzip();
     fds.extend(attach_fds);
-    let optional = [container.oom.as_ref().and_then(OomGroup::poll_fd), container.child.listener.as_ref().map(Listener::poll_fd)];
+    let optional = [
+        container.oom.as_ref().and_then(OomGroup::poll_fd),
+        container.child.listener.as_ref().map(Listener::poll_fd),
+    ];
     let indexes = optional.map(|fd| {
         fds.push(fd?);
         Some(fds.len() - 1)
@@ -208,7 +243,8 @@ fn wait(container: &SupervisedContainer, timeout: Option<PollTimeout>) -> Result
             Err(error) => return Err(error).context(|| "wait for the container".into()),
         }
     };
-    let [oom, listener] = indexes.map(|index| index.and_then(|index| fds[index].revents()).unwrap_or(PollFlags::empty()));
+    let [oom, listener] = indexes
+        .map(|index| index.and_then(|index| fds[index].revents()).unwrap_or(PollFlags::empty()));
     let mut ready = fds.iter().map(|fd| fd.revents().is_some_and(|events| !events.is_empty()));
     Ok(PollEvents {
         timed_out: count == 0,
@@ -235,9 +271,20 @@ mod tests {
     #[test]
     fn computes_remaining_report_delay() {
         let ms = SignedDuration::from_millis;
-        let rows = [(3, 0, Some(3)), (3, 2, Some(1)), (3, 3, None), (3, 100, None), (3, -1, None), (0, 0, None)];
+        let rows = [
+            (3, 0, Some(3)),
+            (3, 2, Some(1)),
+            (3, 3, None),
+            (3, 100, None),
+            (3, -1, None),
+            (0, 0, None),
+        ];
         for (report_delay, elapsed, remaining) in rows {
-            assert_eq!(remaining_delay(ms(report_delay), ms(elapsed)), remaining.map(ms), "{report_delay} {elapsed}");
+            assert_eq!(
+                remaining_delay(ms(report_delay), ms(elapsed)),
+                remaining.map(ms),
+                "{report_delay} {elapsed}"
+            );
         }
     }
 }

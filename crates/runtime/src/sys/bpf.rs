@@ -48,7 +48,8 @@ pub fn load_device_program(instructions: &[u64]) -> io::Result<OwnedFd> {
     unsafe { bpf(BPF_PROG_LOAD, &attr).map(|fd| OwnedFd::from_raw_fd(fd)) }
 }
 
-/// Attaches `program` to `cgroup`. Descendants may attach further programs, which can only deny more.
+/// Attaches `program` to `cgroup`. Descendants may attach further programs, which can only deny
+/// more.
 pub fn attach_device_program(program: BorrowedFd<'_>, cgroup: BorrowedFd<'_>) -> io::Result<()> {
     let attr = AttachAttr {
         target_fd: cgroup.as_raw_fd() as u32,
@@ -66,7 +67,9 @@ pub fn attach_device_program(program: BorrowedFd<'_>, cgroup: BorrowedFd<'_>) ->
 unsafe fn bpf<T>(command: libc::c_int, attr: &T) -> io::Result<i32> {
     for _ in 0..MAX_ATTEMPTS {
         // SAFETY: guaranteed by the caller.
-        match Errno::result(unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attr), size_of::<T>()) }) {
+        match Errno::result(unsafe {
+            libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attr), size_of::<T>())
+        }) {
             Err(Errno::EAGAIN) => {}
             result => return Ok(result? as i32),
         }

@@ -13,7 +13,10 @@ use std::{
 use nix::errno::Errno;
 use rustix::{
     fs::CWD,
-    mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags},
+    mount::{
+        self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags,
+        UnmountFlags,
+    },
 };
 
 /// A set of `MOUNT_ATTR_*` bits.
@@ -22,7 +25,11 @@ pub type Attributes = u64;
 /// Returns a detached copy of the mount at `path`, including its submounts if `recursive`.
 ///
 /// `path` is relative to `directory`; an empty path means `directory` itself.
-pub fn open_tree(directory: Option<BorrowedFd<'_>>, path: &Path, recursive: bool) -> io::Result<OwnedFd> {
+pub fn open_tree(
+    directory: Option<BorrowedFd<'_>>,
+    path: &Path,
+    recursive: bool,
+) -> io::Result<OwnedFd> {
     let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
     flags.set(OpenTreeFlags::AT_EMPTY_PATH, path.as_os_str().is_empty());
@@ -42,13 +49,21 @@ pub fn filesystem_context(kind: &str) -> io::Result<OwnedFd> {
 }
 
 /// Creates a detached filesystem that needs no block device.
-pub fn new_filesystem(kind: &str, options: &[(&str, &str)], attributes: Attributes) -> io::Result<OwnedFd> {
+pub fn new_filesystem(
+    kind: &str,
+    options: &[(&str, &str)],
+    attributes: Attributes,
+) -> io::Result<OwnedFd> {
     let context = filesystem_context(kind)?;
     for (key, value) in options {
         mount::fsconfig_set_string(&context, *key, *value)?;
     }
     mount::fsconfig_create(&context)?;
-    Ok(mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::from_bits_retain(attributes as u32))?)
+    Ok(mount::fsmount(
+        &context,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::from_bits_retain(attributes as u32),
+    )?)
 }
 
 /// Attaches a detached tree at `target`, following symbolic links.
@@ -70,7 +85,12 @@ pub enum MountRef<'a> {
 }
 
 /// Calls mount_setattr(2). `propagation` is `MS_PRIVATE`, `MS_SLAVE`, `MS_SHARED`, or 0 to keep it.
-pub fn set_attributes(mount: MountRef<'_>, set: Attributes, propagation: u64, recursive: bool) -> io::Result<()> {
+pub fn set_attributes(
+    mount: MountRef<'_>,
+    set: Attributes,
+    propagation: u64,
+    recursive: bool,
+) -> io::Result<()> {
     let attributes = libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 };
     let mut flags = if recursive { libc::AT_RECURSIVE } else { 0 };
     let (directory, path) = match mount {
@@ -80,9 +100,17 @@ pub fn set_attributes(mount: MountRef<'_>, set: Attributes, propagation: u64, re
         }
         MountRef::Path(path) => (libc::AT_FDCWD, CString::new(path.as_os_str().as_bytes())?),
     };
-    // SAFETY: the kernel only reads the NUL-terminated path and the structure; both outlive the call.
+    // SAFETY: the kernel only reads the NUL-terminated path and the structure; both outlive the
+    // call.
     Errno::result(unsafe {
-        libc::syscall(libc::SYS_mount_setattr, directory, path.as_ptr(), flags, &raw const attributes, size_of::<libc::mount_attr>())
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            directory,
+            path.as_ptr(),
+            flags,
+            &raw const attributes,
+            size_of::<libc::mount_attr>(),
+        )
     })?;
     Ok(())
 }

@@ -26,7 +26,11 @@ fn ensure_single_threaded() -> io::Result<()> {
         // A seccomp filter may deny the call.
         Err(_) => fs::read_dir("/proc/self/task")?.count() == 1,
     };
-    if is_single_threaded { Ok(()) } else { Err(io::Error::other("only a single-threaded process may fork")) }
+    if is_single_threaded {
+        Ok(())
+    } else {
+        Err(io::Error::other("only a single-threaded process may fork"))
+    }
 }
 
 /// Calls fork(2). Fails if the process has other threads.
@@ -44,7 +48,11 @@ pub fn fork() -> io::Result<ForkResult> {
 ///
 /// Fails if the process has other threads, `flags` has anything but `CLONE_NEWNS` and
 /// `CLONE_NEWPID`, or clone3(2) fails.
-pub fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, child: &dyn Fn() -> i32) -> io::Result<(i32, OwnedFd)> {
+pub fn clone(
+    flags: u64,
+    cgroup: Option<BorrowedFd<'_>>,
+    child: &dyn Fn() -> i32,
+) -> io::Result<(i32, OwnedFd)> {
     if flags & !((libc::CLONE_NEWNS | libc::CLONE_NEWPID) as u64) != 0 {
         return Err(io::Error::other(format!("unsupported clone flags {flags:#x}")));
     }
@@ -61,7 +69,9 @@ pub fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, child: &dyn Fn() -> i32
     }
     // SAFETY: as checked above, the child shares neither memory nor descriptors, and no other
     // thread can hold a lock. The kernel reads `arguments` and writes `pidfd`.
-    match Errno::result(unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>()) })? {
+    match Errno::result(unsafe {
+        libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>())
+    })? {
         0 => exit(child()),
         // SAFETY: the kernel has just created this descriptor, so it has no other owner.
         pid => Ok((pid as i32, unsafe { OwnedFd::from_raw_fd(pidfd) })),
@@ -106,7 +116,9 @@ unsafe fn close_from(first: u32, keep: Option<BorrowedFd<'_>>) -> io::Result<()>
     for range in [first..keep, first.max(keep.saturating_add(1))..u32::MAX] {
         if !range.is_empty() {
             // SAFETY: the call takes no pointers, and the caller has given up the descriptors.
-            Errno::result(unsafe { libc::syscall(libc::SYS_close_range, range.start, range.end - 1, 0) })?;
+            Errno::result(unsafe {
+                libc::syscall(libc::SYS_close_range, range.start, range.end - 1, 0)
+            })?;
         }
     }
     Ok(())
@@ -115,7 +127,10 @@ unsafe fn close_from(first: u32, keep: Option<BorrowedFd<'_>>) -> io::Result<()>
 /// Calls pidfd_send_signal(2). rustix's safe API cannot express signal 0 or real-time signals.
 pub fn send_signal(pidfd: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
     // SAFETY: the `siginfo_t` pointer may be null.
-    Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd.as_raw_fd(), signal, ptr::null::<u8>(), 0) }).map(drop)
+    Errno::result(unsafe {
+        libc::syscall(libc::SYS_pidfd_send_signal, pidfd.as_raw_fd(), signal, ptr::null::<u8>(), 0)
+    })
+    .map(drop)
 }
 
 /// The action taken on a signal that has no handler.
@@ -134,13 +149,23 @@ pub fn set_disposition(signal: i32, disposition: Disposition) {
     // The kernel's `struct sigaction`, without flags or mask. libc rejects signals 32 and 33.
     let action = [handler, 0, 0, 0];
     // SAFETY: the kernel reads at most 32 bytes from `action`, which installs no handler.
-    unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, action.as_ptr(), ptr::null::<u64>(), size_of::<u64>()) };
+    unsafe {
+        libc::syscall(
+            libc::SYS_rt_sigaction,
+            signal,
+            action.as_ptr(),
+            ptr::null::<u64>(),
+            size_of::<u64>(),
+        )
+    };
 }
 
 /// Joins a new, empty session keyring, which hides the keys of the parent process.
 pub fn new_session_keyring() -> io::Result<()> {
     const KEYCTL_JOIN_SESSION_KEYRING: i32 = 1;
     // SAFETY: the name may be null.
-    Errno::result(unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, ptr::null::<libc::c_char>()) })?;
+    Errno::result(unsafe {
+        libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, ptr::null::<libc::c_char>())
+    })?;
     Ok(())
 }

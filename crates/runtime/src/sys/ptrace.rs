@@ -39,7 +39,9 @@ impl Tracee {
         let mut info: libc::siginfo_t = unsafe { zeroed() };
         let options = libc::WEXITED | libc::WNOWAIT | libc::__WALL;
         // SAFETY: the kernel writes one `siginfo_t`.
-        Errno::result(unsafe { libc::waitid(libc::P_PID, self.thread as libc::id_t, &raw mut info, options) })?;
+        Errno::result(unsafe {
+            libc::waitid(libc::P_PID, self.thread as libc::id_t, &raw mut info, options)
+        })?;
         if info.si_code != libc::CLD_TRAPPED {
             if !self.is_child {
                 // SAFETY: the status pointer may be null.
@@ -62,7 +64,8 @@ impl Tracee {
             Control::Detach => (libc::PTRACE_DETACH, self.signal),
         };
         // SAFETY: these requests take no pointers.
-        Errno::result(unsafe { libc::ptrace(request, self.thread, 0_usize, data as usize) }).map(drop)
+        Errno::result(unsafe { libc::ptrace(request, self.thread, 0_usize, data as usize) })
+            .map(drop)
     }
 
     /// Reads the general-purpose registers.
@@ -70,14 +73,19 @@ impl Tracee {
         // SAFETY: the structure consists of integers.
         let mut registers: user_regs_struct = unsafe { zeroed() };
         // SAFETY: the kernel writes one structure in the tracer's layout, even for a 32-bit tracee.
-        Errno::result(unsafe { libc::ptrace(libc::PTRACE_GETREGS, self.thread, 0_usize, &raw mut registers) })?;
+        Errno::result(unsafe {
+            libc::ptrace(libc::PTRACE_GETREGS, self.thread, 0_usize, &raw mut registers)
+        })?;
         Ok(registers)
     }
 
     /// Writes the general-purpose registers.
     pub fn set_registers(&self, registers: user_regs_struct) -> nix::Result<()> {
         // SAFETY: the kernel reads one structure.
-        Errno::result(unsafe { libc::ptrace(libc::PTRACE_SETREGS, self.thread, 0_usize, &raw const registers) }).map(drop)
+        Errno::result(unsafe {
+            libc::ptrace(libc::PTRACE_SETREGS, self.thread, 0_usize, &raw const registers)
+        })
+        .map(drop)
     }
 
     /// Reads one word of the tracee's memory.
@@ -85,7 +93,13 @@ impl Tracee {
         let mut word = 0_u64;
         // SAFETY: unlike libc's wrapper, the system call writes the word through its last argument.
         Errno::result(unsafe {
-            libc::syscall(libc::SYS_ptrace, libc::PTRACE_PEEKDATA as usize, self.thread as usize, address, &raw mut word)
+            libc::syscall(
+                libc::SYS_ptrace,
+                libc::PTRACE_PEEKDATA as usize,
+                self.thread as usize,
+                address,
+                &raw mut word,
+            )
         })?;
         Ok(word)
     }
@@ -94,9 +108,13 @@ impl Tracee {
     pub fn replace_signal_mask(&self, mask: u64) -> nix::Result<u64> {
         let mut previous = 0_u64;
         // SAFETY: the kernel writes as many bytes as the third argument says.
-        Errno::result(unsafe { libc::ptrace(libc::PTRACE_GETSIGMASK, self.thread, size_of::<u64>(), &raw mut previous) })?;
+        Errno::result(unsafe {
+            libc::ptrace(libc::PTRACE_GETSIGMASK, self.thread, size_of::<u64>(), &raw mut previous)
+        })?;
         // SAFETY: the kernel reads as many bytes as the third argument says.
-        Errno::result(unsafe { libc::ptrace(libc::PTRACE_SETSIGMASK, self.thread, size_of::<u64>(), &raw const mask) })?;
+        Errno::result(unsafe {
+            libc::ptrace(libc::PTRACE_SETSIGMASK, self.thread, size_of::<u64>(), &raw const mask)
+        })?;
         Ok(previous)
     }
 }

@@ -21,14 +21,17 @@ pub fn install_filter_with_listener(program: &[sock_filter]) -> io::Result<Owned
 }
 
 fn set_mode_filter(program: &[sock_filter], flags: libc::c_ulong) -> io::Result<i32> {
-    let len = u16::try_from(program.len()).map_err(|_| io::Error::other("the filter is too long"))?;
+    let len =
+        u16::try_from(program.len()).map_err(|_| io::Error::other("the filter is too long"))?;
     let program = libc::sock_fprog { len, filter: program.as_ptr().cast_mut().cast() };
     // Before Linux 5.16 a filter otherwise disables speculative store bypass, which can halve the
     // speed of Python and Ruby. That mitigation only protects a process from its own code, and
     // other runtimes also leave it to the process.
     let flags = flags | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
     // SAFETY: the instructions have the kernel's layout, are only read, and outlive the call.
-    Ok(Errno::result(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program) })? as i32)
+    Ok(Errno::result(unsafe {
+        libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program)
+    })? as i32)
 }
 
 /// Receives the next intercepted call. Fails if a signal has interrupted that call.
@@ -36,7 +39,9 @@ pub fn receive_notification(listener: BorrowedFd<'_>) -> io::Result<libc::seccom
     // SAFETY: the structure consists of integers.
     let mut notification: libc::seccomp_notif = unsafe { std::mem::zeroed() };
     // SAFETY: the kernel writes one `seccomp_notif`.
-    Errno::result(unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut notification) })?;
+    Errno::result(unsafe {
+        libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut notification)
+    })?;
     Ok(notification)
 }
 
@@ -44,6 +49,8 @@ pub fn receive_notification(listener: BorrowedFd<'_>) -> io::Result<libc::seccom
 pub fn reject_call(listener: BorrowedFd<'_>, id: u64, errno: i32) -> io::Result<()> {
     let response = libc::seccomp_notif_resp { id, val: 0, error: -errno, flags: 0 };
     // SAFETY: the kernel reads one `seccomp_notif_resp`.
-    Errno::result(unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response) })?;
+    Errno::result(unsafe {
+        libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response)
+    })?;
     Ok(())
 }

@@ -27,8 +27,15 @@ pub fn busybox() -> PathBuf {
     LAYER
         .get_or_init(|| {
             if !Path::new("/bin/busybox").exists() {
-                let installed = Command::new("apt-get").args(["install", "-y", "busybox-static"]).output().unwrap();
-                assert!(installed.status.success(), "install busybox-static: {}", String::from_utf8_lossy(&installed.stderr));
+                let installed = Command::new("apt-get")
+                    .args(["install", "-y", "busybox-static"])
+                    .output()
+                    .unwrap();
+                assert!(
+                    installed.status.success(),
+                    "install busybox-static: {}",
+                    String::from_utf8_lossy(&installed.stderr)
+                );
             }
             let finished = PathBuf::from(format!("{BASE}/busybox"));
             if finished.exists() {
@@ -40,10 +47,18 @@ pub fn busybox() -> PathBuf {
             }
             fs::copy("/bin/busybox", layer.join("bin/busybox")).unwrap();
             let applets = Command::new("/bin/busybox").arg("--list").output().unwrap();
-            for applet in String::from_utf8(applets.stdout).unwrap().lines().filter(|applet| *applet != "busybox") {
+            for applet in String::from_utf8(applets.stdout)
+                .unwrap()
+                .lines()
+                .filter(|applet| *applet != "busybox")
+            {
                 symlink("busybox", layer.join("bin").join(applet)).unwrap();
             }
-            fs::write(layer.join("etc/passwd"), "root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n").unwrap();
+            fs::write(
+                layer.join("etc/passwd"),
+                "root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n",
+            )
+            .unwrap();
             fs::write(layer.join("etc/group"), "root:x:0:\napp:x:1001:\naudio:x:29:app\n").unwrap();
             fs::write(layer.join("etc/not-executable"), "text\n").unwrap();
             // Another test binary may have been faster.
@@ -111,9 +126,15 @@ impl TestNode {
 
     /// Returns the container ID and JSON of each durable intent, sorted.
     pub fn intents(&self) -> Vec<(String, String)> {
-        let contents = fs::read_dir(self.root.join("runtime/intents")).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap());
-        let texts = contents.filter_map(|content| Some(String::from_utf8(checksum::verify(&content)?.to_vec()).unwrap()));
-        let mut intents = Vec::from_iter(texts.map(|text| (serde_json::from_str::<Intent>(&text).unwrap().spec.id, text)));
+        let contents = fs::read_dir(self.root.join("runtime/intents"))
+            .unwrap()
+            .map(|file| fs::read(file.unwrap().path()).unwrap());
+        let texts = contents.filter_map(|content| {
+            Some(String::from_utf8(checksum::verify(&content)?.to_vec()).unwrap())
+        });
+        let mut intents = Vec::from_iter(
+            texts.map(|text| (serde_json::from_str::<Intent>(&text).unwrap().spec.id, text)),
+        );
         intents.sort();
         intents
     }
@@ -140,12 +161,14 @@ impl Drop for TestNode {
         }
         let (runtime, root) = (self.runtime.clone(), self.root.clone());
         let work = std::thread::spawn(move || {
-            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-                for sandbox in runtime.list().await.unwrap() {
-                    runtime.remove_sandbox(&sandbox.id).await.unwrap();
-                }
-                runtime.close_empty().await.unwrap();
-            });
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
+                async {
+                    for sandbox in runtime.list().await.unwrap() {
+                        runtime.remove_sandbox(&sandbox.id).await.unwrap();
+                    }
+                    runtime.close_empty().await.unwrap();
+                },
+            );
             fs::remove_dir_all(root).unwrap();
         });
         if work.join().is_err() {
@@ -157,18 +180,25 @@ impl Drop for TestNode {
 /// Lists a root's leaked mounts, cgroups, interfaces and processes. Ignores the spawners and idle
 /// shims of runtimes that are still open in this process.
 pub fn leftovers(root: &Path) -> Vec<String> {
-    let directories = piecework_runtime::linux::state::directories::Directories::new(root.join("runtime"));
+    let directories =
+        piecework_runtime::linux::state::directories::Directories::new(root.join("runtime"));
     let parent = |process: &str| {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         stat.rsplit(") ").next()?.split(' ').nth(1).map(str::to_owned)
     };
     let belongs_to_open_runtime = |leftover: &String| {
-        let process = leftover.strip_prefix("process ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
-        std::iter::successors(parent(process), |process| parent(process)).take(2).any(|ancestor| ancestor == std::process::id().to_string())
+        let process = leftover
+            .strip_prefix("process ")
+            .and_then(|rest| rest.split(' ').next())
+            .unwrap_or_default();
+        std::iter::successors(parent(process), |process| parent(process))
+            .take(2)
+            .any(|ancestor| ancestor == std::process::id().to_string())
     };
     // Released shims exit asynchronously, so wait for them.
     let is_exiting = |leftover: &String| {
-        let process = leftover.strip_prefix("process ").and_then(|rest| rest.split(' ').next()?.parse().ok());
+        let process =
+            leftover.strip_prefix("process ").and_then(|rest| rest.split(' ').next()?.parse().ok());
         process.is_some_and(|process| match pidfd_open(process) {
             Ok(handle) => wait_exit_blocking(handle.as_fd(), 5_000).unwrap(),
             Err(error) => error.raw_os_error() == Some(libc::ESRCH),

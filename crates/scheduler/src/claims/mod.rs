@@ -12,16 +12,17 @@ use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
     storage::v1::StorageClass,
 };
-
 use piecework_api::volume_binding::{
-    NO_PROVISIONER, PROVISIONER, claim_name, class, is_reserved_for, ownership_error, is_accessible_from, requested_storage, selected_node, find_best_match, volume_name,
+    NO_PROVISIONER, PROVISIONER, claim_name, class, find_best_match, is_accessible_from,
+    is_reserved_for, ownership_error, requested_storage, selected_node, volume_name,
     waits_for_consumer,
 };
 
 use crate::filter::{self, NodeInfo};
 
 /// The reason given when another Pod uses a ReadWriteOncePod claim.
-pub const READ_WRITE_ONCE_POD_CONFLICT: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+pub const READ_WRITE_ONCE_POD_CONFLICT: &str =
+    "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
 
 const NOT_FOUND: &str = "node(s) didn't find available persistent volumes to bind";
 
@@ -56,7 +57,8 @@ pub fn names(pod: &Pod) -> impl Iterator<Item = String> {
 
 /// Returns a Pod's claims as `namespace/name`.
 pub fn keys(pod: &Pod) -> impl Iterator<Item = String> {
-    names(pod).map(|name| format!("{}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default()))
+    names(pod)
+        .map(|name| format!("{}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default()))
 }
 
 fn with_volumes(pod: &Pod) -> impl Iterator<Item = (String, &Volume)> {
@@ -74,13 +76,21 @@ impl Claims {
         host: Option<&str>,
     ) -> Self {
         let id = |claim: &PersistentVolumeClaim| {
-            (claim.metadata.namespace.clone().unwrap_or_default(), claim.metadata.name.clone().unwrap_or_default())
+            (
+                claim.metadata.namespace.clone().unwrap_or_default(),
+                claim.metadata.name.clone().unwrap_or_default(),
+            )
         };
         let delayed = classes.iter().filter(|class| waits_for_consumer(class));
         Claims {
             claims: claims.into_iter().map(|claim| (id(&claim), claim)).collect(),
-            volumes: volumes.into_iter().map(|volume| (volume.metadata.name.clone().unwrap_or_default(), volume)).collect(),
-            delayed: delayed.filter_map(|class| Some((class.metadata.name.clone()?, class.provisioner.clone()))).collect(),
+            volumes: volumes
+                .into_iter()
+                .map(|volume| (volume.metadata.name.clone().unwrap_or_default(), volume))
+                .collect(),
+            delayed: delayed
+                .filter_map(|class| Some((class.metadata.name.clone()?, class.provisioner.clone())))
+                .collect(),
             host: host.map(str::to_owned),
         }
     }
@@ -88,7 +98,9 @@ impl Claims {
     /// Returns whether the claim is waiting for a node. A claim with a pre-bound volume is not,
     /// since it is about to be bound.
     fn awaits_node_selection(&self, claim: &PersistentVolumeClaim) -> bool {
-        let is_prebound = |volume: &Arc<PersistentVolume>| is_reserved_for(volume, claim) && volume.metadata.deletion_timestamp.is_none();
+        let is_prebound = |volume: &Arc<PersistentVolume>| {
+            is_reserved_for(volume, claim) && volume.metadata.deletion_timestamp.is_none()
+        };
         volume_name(claim).is_none()
             && selected_node(claim).is_none()
             && self.delayed.contains_key(class(claim))
@@ -101,7 +113,9 @@ impl Claims {
 
     /// Returns the node selected for the Pod's unbound claims. Bound claims no longer pin it.
     pub fn selected_node(&self, pod: &Pod) -> Option<&str> {
-        let mut unbound = names(pod).filter_map(|name| self.get(pod, &name)).filter(|claim| phase(claim) != Some("Bound"));
+        let mut unbound = names(pod)
+            .filter_map(|name| self.get(pod, &name))
+            .filter(|claim| phase(claim) != Some("Bound"));
         unbound.find_map(|claim| selected_node(claim))
     }
 
@@ -114,27 +128,41 @@ impl Claims {
                 Some(claim) => claim,
                 None if is_ephemeral => {
                     return Readiness::Unschedulable(format!(
-                        "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
+                        "waiting for ephemeral volume controller to create the \
+                         persistentvolumeclaim {name:?}"
                     ));
                 }
-                None => return Readiness::Unschedulable(format!("persistentvolumeclaim {name:?} not found")),
+                None => {
+                    return Readiness::Unschedulable(format!(
+                        "persistentvolumeclaim {name:?} not found"
+                    ));
+                }
             };
             if is_ephemeral && let Some(reason) = ownership_error(claim, pod) {
                 return Readiness::Unschedulable(reason);
             }
             if claim.metadata.deletion_timestamp.is_some() && phase(claim) != Some("Lost") {
-                return Readiness::Unschedulable(format!("persistentvolumeclaim {name:?} is being deleted"));
+                return Readiness::Unschedulable(format!(
+                    "persistentvolumeclaim {name:?} is being deleted"
+                ));
             }
             match phase(claim) {
                 Some("Bound") => {}
                 Some("Lost") => {
                     let volume = volume_name(claim).unwrap_or_default();
-                    return Readiness::Unschedulable(format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"));
+                    return Readiness::Unschedulable(format!(
+                        "persistentvolumeclaim {name:?} bound to non-existent persistentvolume \
+                         {volume:?}"
+                    ));
                 }
                 // A claim that names a specific volume counts as immediate, since it may never get
                 // it.
-                _ if !self.delayed.contains_key(class(claim)) || (volume_name(claim).is_some() && selected_node(claim).is_none()) => {
-                    return Readiness::Unschedulable("pod has unbound immediate PersistentVolumeClaims".into());
+                _ if !self.delayed.contains_key(class(claim))
+                    || (volume_name(claim).is_some() && selected_node(claim).is_none()) =>
+                {
+                    return Readiness::Unschedulable(
+                        "pod has unbound immediate PersistentVolumeClaims".into(),
+                    );
                 }
                 // Checked per node in `find_volumes`.
                 _ if self.awaits_node_selection(claim) => {}
@@ -146,10 +174,20 @@ impl Claims {
 
     /// Returns whether a Pod on any node uses one of this Pod's ReadWriteOncePod claims.
     pub fn has_exclusive_conflict(&self, pod: &Pod, nodes: &BTreeMap<&str, NodeInfo<'_>>) -> bool {
-        let modes = |name: &str| self.get(pod, name).and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
-        let exclusive: Vec<String> = names(pod).filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod")).collect();
-        let uses = |other: &Pod| other.metadata.namespace == pod.metadata.namespace && names(other).any(|used| exclusive.contains(&used));
-        !exclusive.is_empty() && nodes.values().flat_map(NodeInfo::placed_and_nominated).any(|other| uses(other))
+        let modes = |name: &str| {
+            self.get(pod, name)
+                .and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref())
+                .unwrap_or_default()
+        };
+        let exclusive: Vec<String> = names(pod)
+            .filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod"))
+            .collect();
+        let uses = |other: &Pod| {
+            other.metadata.namespace == pod.metadata.namespace
+                && names(other).any(|used| exclusive.contains(&used))
+        };
+        !exclusive.is_empty()
+            && nodes.values().flat_map(NodeInfo::placed_and_nominated).any(|other| uses(other))
     }
 
     /// Chooses volumes on `node` for the Pod's unbound claims, excluding those `reserved` for other
@@ -158,7 +196,12 @@ impl Claims {
     /// # Errors
     ///
     /// Returns the reason why the node is unsuitable.
-    pub(crate) fn find_volumes(&self, pod: &Pod, node: &Node, reserved: &BTreeSet<String>) -> Result<Vec<VolumeChoice>, &'static str> {
+    pub(crate) fn find_volumes(
+        &self,
+        pod: &Pod,
+        node: &Node,
+        reserved: &BTreeSet<String>,
+    ) -> Result<Vec<VolumeChoice>, &'static str> {
         let mut unbound: Vec<&Arc<PersistentVolumeClaim>> = Vec::new();
         for claim in names(pod).filter_map(|name| self.get(pod, &name)) {
             if let Some(name) = volume_name(claim) {
@@ -192,16 +235,27 @@ impl Claims {
     /// # Errors
     ///
     /// Returns the index of a claim that has no match and cannot be provisioned.
-    fn choose(&self, claims: &[&Arc<PersistentVolumeClaim>], node: &Node, reserved: &BTreeSet<String>) -> Result<Vec<VolumeChoice>, usize> {
+    fn choose(
+        &self,
+        claims: &[&Arc<PersistentVolumeClaim>],
+        node: &Node,
+        reserved: &BTreeSet<String>,
+    ) -> Result<Vec<VolumeChoice>, usize> {
         let mut choices: Vec<VolumeChoice> = Vec::with_capacity(claims.len());
         for (index, claim) in claims.iter().enumerate() {
             let is_available = |volume: &PersistentVolume| {
                 // Skip new volumes, whose pending status update would conflict with the binding.
-                volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Available")
+                volume.status.as_ref().and_then(|status| status.phase.as_deref())
+                    == Some("Available")
                     && volume.metadata.name.as_ref().is_some_and(|name| !reserved.contains(name))
-                    && !choices.iter().any(|(_, chosen)| chosen.as_ref().is_some_and(|chosen| chosen.metadata.name == volume.metadata.name))
+                    && !choices.iter().any(|(_, chosen)| {
+                        chosen
+                            .as_ref()
+                            .is_some_and(|chosen| chosen.metadata.name == volume.metadata.name)
+                    })
             };
-            let best = find_best_match(claim, self.volumes.values(), Some(node), is_available).cloned();
+            let best =
+                find_best_match(claim, self.volumes.values(), Some(node), is_available).cloned();
             if best.is_none() && !self.can_provision(claim, node) {
                 return Err(index);
             }
@@ -215,7 +269,11 @@ impl Claims {
             None | Some(NO_PROVISIONER) => false,
             // The built-in provisioner rejects selectors, so the Pod would hold its node's capacity
             // forever.
-            Some(PROVISIONER) if claim.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) => false,
+            Some(PROVISIONER)
+                if claim.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) =>
+            {
+                false
+            }
             Some(PROVISIONER) => self.host.as_deref() == Some(filter::name(node)),
             Some(_) => true,
         }

@@ -4,17 +4,23 @@
 //! overwrites an existing file or store. A restored store skips ahead so that it does not reuse
 //! revisions issued after the backup.
 
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::Path;
-use std::time::Duration;
+use std::{
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    path::Path,
+    time::Duration,
+};
 
 use rusqlite::{Connection, OpenFlags, OptionalExtension, params};
 
-use super::DATABASE_FILE;
-use super::directory_lock::{self, DirectoryLock};
-use super::sqlite::database::{Database, connect};
-use crate::error::{BackupError, Error};
-use crate::model::Revision;
+use super::{
+    DATABASE_FILE,
+    directory_lock::{self, DirectoryLock},
+    sqlite::database::{Database, connect},
+};
+use crate::{
+    error::{BackupError, Error},
+    model::Revision,
+};
 
 /// The number of revisions that a restore skips, to cover those issued after the backup was taken.
 pub const RESTORE_REVISION_BUMP: u64 = 100_000_000;
@@ -32,8 +38,10 @@ pub type Attachment = (String, String);
 /// or writing fails.
 pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result<(), Error> {
     let source = directory.join(DATABASE_FILE);
-    let sqlite_error = |cause: rusqlite::Error| Error::backend(&format!("back up {}", source.display()), cause);
-    let io_error = |cause: std::io::Error| Error::backend(&format!("write {}", to.display()), cause);
+    let sqlite_error =
+        |cause: rusqlite::Error| Error::backend(&format!("back up {}", source.display()), cause);
+    let io_error =
+        |cause: std::io::Error| Error::backend(&format!("write {}", to.display()), cause);
     if !source.exists() {
         return Err(Error::Backup(BackupError::StoreNotFound(directory.to_owned())));
     }
@@ -46,14 +54,25 @@ pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result
     let _ = std::fs::remove_file(&partial);
     let write = || -> Result<(), Error> {
         // Create the file before SQLite does, so that it is never readable by other users.
-        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(io_error)?;
-        let connection = Connection::open_with_flags(&source, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(sqlite_error)?;
+        std::fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&partial)
+            .map_err(io_error)?;
+        let connection = Connection::open_with_flags(&source, OpenFlags::SQLITE_OPEN_READ_WRITE)
+            .map_err(sqlite_error)?;
         connection.execute("VACUUM INTO ?1", [partial.to_string_lossy()]).map_err(sqlite_error)?;
         let copy = Connection::open(&partial).map_err(sqlite_error)?;
         let attach = || -> rusqlite::Result<()> {
-            copy.execute_batch("CREATE TABLE attachments (name TEXT PRIMARY KEY, content TEXT NOT NULL) STRICT;")?;
+            copy.execute_batch(
+                "CREATE TABLE attachments (name TEXT PRIMARY KEY, content TEXT NOT NULL) STRICT;",
+            )?;
             for (name, content) in attachments {
-                copy.execute("INSERT INTO attachments (name, content) VALUES (?1, ?2)", params![name, content])?;
+                copy.execute(
+                    "INSERT INTO attachments (name, content) VALUES (?1, ?2)",
+                    params![name, content],
+                )?;
             }
             Ok(())
         };
@@ -92,12 +111,15 @@ pub fn restore(
     min_revision: Revision,
     save_attachments: impl FnOnce(&[Attachment]) -> Result<(), Error>,
 ) -> Result<Revision, Error> {
-    let sqlite_error = |cause: rusqlite::Error| Error::backend(&format!("restore {}", from.display()), cause);
+    let sqlite_error =
+        |cause: rusqlite::Error| Error::backend(&format!("restore {}", from.display()), cause);
     directory_lock::create_private(directory, true)?;
     let _lock = DirectoryLock::acquire(directory)?;
     let target = directory.join(DATABASE_FILE);
     // SQLite would apply a leftover WAL to the restored database.
-    if file_exists(directory, DATABASE_FILE)? || file_exists(directory, &format!("{DATABASE_FILE}-wal"))? {
+    if file_exists(directory, DATABASE_FILE)?
+        || file_exists(directory, &format!("{DATABASE_FILE}-wal"))?
+    {
         return Err(Error::Backup(BackupError::StoreExists(directory.to_owned())));
     }
     let remove_partial = || {
@@ -107,10 +129,13 @@ pub fn restore(
     };
     remove_partial();
     let partial = directory.join(PARTIAL_RESTORE_FILE);
-    let io_error = |cause: std::io::Error| Error::backend(&format!("copy {} to {}", from.display(), directory.display()), cause);
+    let io_error = |cause: std::io::Error| {
+        Error::backend(&format!("copy {} to {}", from.display(), directory.display()), cause)
+    };
     std::fs::copy(from, &partial).map_err(io_error)?;
     std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(0o600)).map_err(io_error)?;
-    let prepared = prepare(&partial, min_revision, sqlite_error).and_then(|(revision, attachments)| save_attachments(&attachments).map(|()| revision));
+    let prepared = prepare(&partial, min_revision, sqlite_error)
+        .and_then(|(revision, attachments)| save_attachments(&attachments).map(|()| revision));
     let revision = prepared.inspect_err(|_| remove_partial())?;
     std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(io_error)?;
     rename_durably(&partial, &target).map_err(io_error)?;
@@ -129,17 +154,28 @@ pub(super) fn reject_partial_restore(directory: &Path) -> Result<(), Error> {
 
 /// Returns whether the file exists, failing if that cannot be determined.
 fn file_exists(directory: &Path, name: &str) -> Result<bool, Error> {
-    directory.join(name).try_exists().map_err(|cause| Error::backend(&format!("access {}", directory.display()), cause))
+    directory
+        .join(name)
+        .try_exists()
+        .map_err(|cause| Error::backend(&format!("access {}", directory.display()), cause))
 }
 
 /// Validates the backup, extracts its attachments and bumps the revision.
-fn prepare(file: &Path, min_revision: Revision, sqlite_error: impl Fn(rusqlite::Error) -> Error) -> Result<(Revision, Vec<Attachment>), Error> {
-    let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(&sqlite_error)?;
-    let tables = "SELECT count(*) FROM sqlite_schema WHERE name IN ('attachments', 'changes', 'counters')";
+fn prepare(
+    file: &Path,
+    min_revision: Revision,
+    sqlite_error: impl Fn(rusqlite::Error) -> Error,
+) -> Result<(Revision, Vec<Attachment>), Error> {
+    let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE)
+        .map_err(&sqlite_error)?;
+    let tables =
+        "SELECT count(*) FROM sqlite_schema WHERE name IN ('attachments', 'changes', 'counters')";
     if connection.query_row(tables, [], |row| row.get::<_, i64>(0)).map_err(&sqlite_error)? != 3 {
         return Err(Error::Backup(BackupError::NotABackup));
     }
-    let state: String = connection.query_row("PRAGMA integrity_check", [], |row| row.get(0)).map_err(&sqlite_error)?;
+    let state: String = connection
+        .query_row("PRAGMA integrity_check", [], |row| row.get(0))
+        .map_err(&sqlite_error)?;
     if state != "ok" {
         return Err(Error::Backup(BackupError::Corrupt(state)));
     }
@@ -148,9 +184,17 @@ fn prepare(file: &Path, min_revision: Revision, sqlite_error: impl Fn(rusqlite::
             .prepare("SELECT name, content FROM attachments ORDER BY name")?
             .query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?
             .collect::<rusqlite::Result<Vec<_>>>()?;
-        let newest: Option<i64> = connection.query_row("SELECT max(revision) FROM changes", [], |row| row.get(0)).optional()?.flatten();
-        let reserved: i64 = connection.query_row("SELECT max(value) FROM counters", [], |row| row.get(0))?;
-        let bumped = newest.unwrap_or(0).max(reserved).saturating_add(RESTORE_REVISION_BUMP.cast_signed()).max(min_revision.cast_signed());
+        let newest: Option<i64> = connection
+            .query_row("SELECT max(revision) FROM changes", [], |row| row.get(0))
+            .optional()?
+            .flatten();
+        let reserved: i64 =
+            connection.query_row("SELECT max(value) FROM counters", [], |row| row.get(0))?;
+        let bumped = newest
+            .unwrap_or(0)
+            .max(reserved)
+            .saturating_add(RESTORE_REVISION_BUMP.cast_signed())
+            .max(min_revision.cast_signed());
         connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [bumped])?;
         connection.execute_batch("DROP TABLE attachments;")?;
         Ok(attachments)
@@ -170,13 +214,19 @@ fn prepare(file: &Path, min_revision: Revision, sqlite_error: impl Fn(rusqlite::
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::tests::conformance::{expect_compacted, keys, set};
-    use crate::{EmbeddedOptions, EmbeddedStore, Store};
+    use crate::{
+        EmbeddedOptions, EmbeddedStore, Store,
+        tests::conformance::{expect_compacted, keys, set},
+    };
 
     #[tokio::test]
     async fn restores_online_backup_above_issued_revisions() {
         let directory = tempfile::tempdir().unwrap();
-        let (store_dir, file, other) = (directory.path().join("a"), directory.path().join("backup"), directory.path().join("b"));
+        let (store_dir, file, other) = (
+            directory.path().join("a"),
+            directory.path().join("backup"),
+            directory.path().join("b"),
+        );
         let store = EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap();
         let kept = set(&*store, "/k", "kept").await;
         let attachments = vec![("ca.crt".to_owned(), "text".to_owned())];
@@ -187,7 +237,10 @@ mod tests {
 
         assert!(matches!(restore(&file, &other, 0, |_| Err(Error::Closed)), Err(Error::Closed)));
         std::fs::write(other.join(PARTIAL_RESTORE_FILE), "interrupted restore").unwrap();
-        assert!(EmbeddedStore::open(&other, EmbeddedOptions::default()).is_err_and(|error| error.to_string().contains("restore again")));
+        assert!(
+            EmbeddedStore::open(&other, EmbeddedOptions::default())
+                .is_err_and(|error| error.to_string().contains("restore again"))
+        );
         let save_attachments = |actual: &[Attachment]| {
             assert_eq!(actual, attachments);
             Ok(())
@@ -200,11 +253,27 @@ mod tests {
         assert_eq!(expect_compacted(restored.watch("/", lost).await).0, lost);
         assert_eq!(keys(&*restored, "/", Some(kept)).await.unwrap(), ["/k"]);
         let newest = set(&*restored, "/k", "new").await;
-        assert!(newest > lost && restore(&file, &directory.path().join("c"), newest + 1, save_attachments).unwrap() > newest);
+        assert!(
+            newest > lost
+                && restore(&file, &directory.path().join("c"), newest + 1, save_attachments)
+                    .unwrap()
+                    > newest
+        );
         drop(restored);
-        assert!(restore(&file, &other, 0, save_attachments).unwrap_err().to_string().contains("already contains a store"));
-        std::fs::rename(other.join(DATABASE_FILE), other.join(format!("{DATABASE_FILE}-wal"))).unwrap();
-        assert!(restore(&file, &other, 0, save_attachments).unwrap_err().to_string().contains("already contains a store"));
+        assert!(
+            restore(&file, &other, 0, save_attachments)
+                .unwrap_err()
+                .to_string()
+                .contains("already contains a store")
+        );
+        std::fs::rename(other.join(DATABASE_FILE), other.join(format!("{DATABASE_FILE}-wal")))
+            .unwrap();
+        assert!(
+            restore(&file, &other, 0, save_attachments)
+                .unwrap_err()
+                .to_string()
+                .contains("already contains a store")
+        );
         assert!(matches!(restore(&file, &store_dir, 0, save_attachments), Err(Error::InUse(_))));
     }
 
@@ -216,9 +285,19 @@ mod tests {
         assert!(restore(&file, &store_dir, 0, |_| Ok(())).is_err());
         let foreign = directory.path().join("foreign");
         Connection::open(&foreign).unwrap().execute_batch("CREATE TABLE changes (x)").unwrap();
-        assert!(restore(&foreign, &store_dir, 0, |_| Ok(())).unwrap_err().to_string().contains("not a backup"));
+        assert!(
+            restore(&foreign, &store_dir, 0, |_| Ok(()))
+                .unwrap_err()
+                .to_string()
+                .contains("not a backup")
+        );
         assert!(!store_dir.join(DATABASE_FILE).exists());
-        assert!(backup(&store_dir, &directory.path().join("to"), &[]).unwrap_err().to_string().contains("does not contain a store"));
+        assert!(
+            backup(&store_dir, &directory.path().join("to"), &[])
+                .unwrap_err()
+                .to_string()
+                .contains("does not contain a store")
+        );
     }
 
     #[test]

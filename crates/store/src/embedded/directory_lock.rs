@@ -2,10 +2,12 @@
 //!
 //! The kernel releases the file lock when the process exits, so a crash needs no cleanup.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
-use std::time::Duration;
+use std::{
+    fs::{DirBuilder, File, OpenOptions, TryLockError},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::Path,
+    time::Duration,
+};
 
 use crate::error::Error;
 
@@ -29,7 +31,10 @@ pub(super) struct DirectoryLock {
 pub(super) fn create_private(directory: &Path, synced: bool) -> Result<(), Error> {
     let is_new = !directory.exists();
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    created.and_then(|()| if is_new && synced { File::open(directory.join(".."))?.sync_all() } else { Ok(()) })
+    created
+        .and_then(|()| {
+            if is_new && synced { File::open(directory.join(".."))?.sync_all() } else { Ok(()) }
+        })
         .map_err(|cause| Error::backend(&format!("create {}", directory.display()), cause))
 }
 
@@ -89,7 +94,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let _held = DirectoryLock::acquire(directory.path()).unwrap();
         let mut pauses = 0;
-        assert!(matches!(DirectoryLock::acquire_with_retries(directory.path(), || pauses += 1), Err(Error::InUse(_))));
+        assert!(matches!(
+            DirectoryLock::acquire_with_retries(directory.path(), || pauses += 1),
+            Err(Error::InUse(_))
+        ));
         assert_eq!(pauses, LOCK_RETRIES);
     }
 }

@@ -16,7 +16,12 @@ pub(super) struct GroupSizes {
 impl Default for GroupSizes {
     fn default() -> Self {
         let mut registry = Registry::default();
-        let histogram = register(&mut registry, NAME, "Transactions per group commit", Histogram::new(BUCKETS.map(f64::from)));
+        let histogram = register(
+            &mut registry,
+            NAME,
+            "Transactions per group commit",
+            Histogram::new(BUCKETS.map(f64::from)),
+        );
         Self { registry, histogram }
     }
 }
@@ -40,8 +45,17 @@ mod tests {
         let sizes = GroupSizes::default();
         [1, 3, 2000].into_iter().for_each(|size| sizes.observe(size));
         let text = sizes.encode_metrics();
-        for line in ["_bucket{le=\"2\"} 1", "_bucket{le=\"4\"} 2", "_bucket{le=\"+Inf\"} 3", "_sum 2004.0", "_count 3"] {
-            assert!(text.lines().any(|actual| actual == format!("{NAME}{line}")), "{line} in\n{text}");
+        for line in [
+            "_bucket{le=\"2\"} 1",
+            "_bucket{le=\"4\"} 2",
+            "_bucket{le=\"+Inf\"} 3",
+            "_sum 2004.0",
+            "_count 3",
+        ] {
+            assert!(
+                text.lines().any(|actual| actual == format!("{NAME}{line}")),
+                "{line} in\n{text}"
+            );
         }
     }
 }

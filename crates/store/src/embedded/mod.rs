@@ -14,30 +14,37 @@ mod sqlite;
 #[cfg(test)]
 mod tests;
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-pub use backup::{Attachment, backup, restore};
-pub(crate) use options::monotonic_clock;
-pub use options::{
-    CHECKPOINT_BYTES, CommitMode, EmbeddedOptions, MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES,
-    MonotonicClock, MAX_QUEUED_REQUESTS, RELAXED_SYNC_DELAY, MAX_UNSYNCED_CHANGES, RESERVED_REVISIONS, RESIDENT_AGE, RESIDENT_BYTES,
-    WAL_LIMIT_BYTES, WAL_RESERVED_BYTES, WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES,
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use crate::error::Error;
-use crate::memory::SharedCache;
-use crate::model::{Committed, Entry, Usage, Page, Revision, Transaction};
-use crate::store::Store;
-use crate::watch::{HistorySource, Watch};
+pub use backup::{Attachment, backup, restore};
 use commit::{CommitPath, Committer};
 use directory_lock::DirectoryLock;
 use group_sizes::GroupSizes;
+pub(crate) use options::monotonic_clock;
+pub use options::{
+    CHECKPOINT_BYTES, CommitMode, EmbeddedOptions, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES,
+    MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS, MAX_QUEUED_REQUESTS, MAX_UNSYNCED_CHANGES,
+    MonotonicClock, RELAXED_SYNC_DELAY, RESERVED_REVISIONS, RESIDENT_AGE, RESIDENT_BYTES,
+    WAL_LIMIT_BYTES, WAL_RESERVED_BYTES, WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES,
+};
 use outage::FailureFlag;
-use sqlite::checkpoint;
-use sqlite::database::Database;
-use sqlite::history_reader::{HistoryReader, PageSnapshot};
-use sqlite::wal_reservation::WalReservation;
+use sqlite::{
+    checkpoint,
+    database::Database,
+    history_reader::{HistoryReader, PageSnapshot},
+    wal_reservation::WalReservation,
+};
+
+use crate::{
+    error::Error,
+    memory::SharedCache,
+    model::{Committed, Entry, Page, Revision, Transaction, Usage},
+    store::Store,
+    watch::{HistorySource, Watch},
+};
 
 /// Name of the database file inside the store's directory.
 pub const DATABASE_FILE: &str = "store.db";
@@ -67,15 +74,21 @@ impl EmbeddedStore {
         let lock = DirectoryLock::acquire(directory)?;
         backup::reject_partial_restore(directory)?;
         let file = directory.join(DATABASE_FILE);
-        let (database, loaded) = Database::open(&file, options.first_revision, (options.clock)(), options.synced)?;
+        let (database, loaded) =
+            Database::open(&file, options.first_revision, (options.clock)(), options.synced)?;
         let (reserved, next_row) = (loaded.reserved, loaded.next_row);
         let memory = SharedCache::new(loaded.into_memory());
         let mode = options.commit_mode;
         // Do not reserve space for simulations, which keep many stores in memory, or for unsynced
         // stores, which serve a single Job.
-        let reservation = if options.synced && mode == CommitMode::Thread { WalReservation::reserve(&file) } else { None };
+        let reservation = if options.synced && mode == CommitMode::Thread {
+            WalReservation::reserve(&file)
+        } else {
+            None
+        };
         let checkpoints = checkpoint::start(&file, options.synced, reservation)?;
-        let committer = Committer::new(database, memory.clone(), checkpoints, options, reserved, next_row);
+        let committer =
+            Committer::new(database, memory.clone(), checkpoints, options, reserved, next_row);
         Ok(Arc::new(EmbeddedStore {
             memory,
             group_sizes: committer.group_sizes(),
@@ -93,7 +106,13 @@ impl EmbeddedStore {
 
     /// Returns a reader for the on-disk changes in `(after, through]`.
     fn history_reader(&self, prefix: &str, after: Revision, through: Revision) -> HistoryReader {
-        HistoryReader::new(&self.memory, &self.directory.join(DATABASE_FILE), prefix, after, through)
+        HistoryReader::new(
+            &self.memory,
+            &self.directory.join(DATABASE_FILE),
+            prefix,
+            after,
+            through,
+        )
     }
 
     /// Syncs all writes, ends all watches and makes further calls fail with [`Error::Closed`].
@@ -119,8 +138,15 @@ impl Store for EmbeddedStore {
         Ok((memory.entry(key).cloned(), revision))
     }
 
-    async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, revision: Option<Revision>) -> Result<Page, Error> {
-        let (mut snapshot, mut read_through) = (PageSnapshot::new(start, limit), revision.unwrap_or(Revision::MAX));
+    async fn list(
+        &self,
+        prefix: &str,
+        start: Option<&str>,
+        limit: usize,
+        revision: Option<Revision>,
+    ) -> Result<Page, Error> {
+        let (mut snapshot, mut read_through) =
+            (PageSnapshot::new(start, limit), revision.unwrap_or(Revision::MAX));
         loop {
             let through = {
                 let memory = self.memory.read();
@@ -151,7 +177,11 @@ impl Store for EmbeddedStore {
         let mut memory = self.memory.write();
         let live = memory.watch(prefix, after)?;
         let through = memory.spilled_through();
-        Ok(if after < through { live.with_history(self.history_reader(prefix, after, through)) } else { live })
+        Ok(if after < through {
+            live.with_history(self.history_reader(prefix, after, through))
+        } else {
+            live
+        })
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

@@ -1,7 +1,6 @@
 //! Options and limits of the embedded store.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use crate::history::{HistoryLimits, ResidentLimits};
 

@@ -59,9 +59,18 @@ mod tests {
     #[test]
     fn reports_each_error_and_recovery_once() {
         let mut outage = OutageReporter::default();
-        let rows = [("", false), ("full", true), ("full", false), ("I/O error", true), ("", true), ("", false), ("full", true)];
+        let rows = [
+            ("", false),
+            ("full", true),
+            ("full", false),
+            ("I/O error", true),
+            ("", true),
+            ("", false),
+            ("full", true),
+        ];
         for (index, (error, changed)) in rows.into_iter().enumerate() {
-            let result = if error.is_empty() { Ok(()) } else { Err(Error::backend("write", error)) };
+            let result =
+                if error.is_empty() { Ok(()) } else { Err(Error::backend("write", error)) };
             assert_eq!(outage.update_last_error(&result), changed, "{index}: {error}");
         }
     }

@@ -1,17 +1,25 @@
 //! Tests of the embedded store: conformance, history limits, relaxed writes and crash recovery.
 #![allow(clippy::unwrap_used)]
 
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Expect, Op};
-use crate::tests::conformance::{self, expect_compacted, delete, next_batch, put, write};
-use crate::tests::model;
+use crate::{
+    model::{Expect, Op},
+    tests::{
+        conformance::{self, delete, expect_compacted, next_batch, put, write},
+        model,
+    },
+};
 
 fn relaxed(ops: Vec<Op>) -> Transaction {
     Transaction { ops, relaxed: true }
@@ -25,7 +33,11 @@ async fn set(store: &EmbeddedStore, key: &str, value: &str) -> Revision {
     conformance::set(store, key, value).await
 }
 
-async fn keys(store: &EmbeddedStore, prefix: &str, revision: Option<Revision>) -> Result<Vec<String>, Error> {
+async fn keys(
+    store: &EmbeddedStore,
+    prefix: &str,
+    revision: Option<Revision>,
+) -> Result<Vec<String>, Error> {
     conformance::keys(store, prefix, revision).await
 }
 
@@ -82,7 +94,8 @@ async fn compaction_deletes_rows() {
     store.compact(1000).await.unwrap();
     drop(store);
     let connection = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
-    let rows: i64 = connection.query_row("SELECT count(*) FROM changes", [], |row| row.get(0)).unwrap();
+    let rows: i64 =
+        connection.query_row("SELECT count(*) FROM changes", [], |row| row.get(0)).unwrap();
     assert_eq!(rows, 1);
 }
 
@@ -100,8 +113,10 @@ async fn history_is_bounded_by_count_bytes_and_age() {
         let directory = tempfile::tempdir().unwrap();
         let seconds = Arc::new(AtomicU64::new(0));
         let clock = Arc::clone(&seconds);
-        let mut options =
-            EmbeddedOptions { clock: Arc::new(move || Duration::from_secs(clock.load(Ordering::Relaxed))), ..EmbeddedOptions::default() };
+        let mut options = EmbeddedOptions {
+            clock: Arc::new(move || Duration::from_secs(clock.load(Ordering::Relaxed))),
+            ..EmbeddedOptions::default()
+        };
         limit(&mut options);
         let store = EmbeddedStore::open(directory.path(), options).unwrap();
         for value in 0..8 {
@@ -121,7 +136,12 @@ async fn prunes_expired_history_in_batches() {
     let seconds = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&seconds);
     let clock = Arc::new(move || Duration::from_secs(clock.load(Ordering::Relaxed)));
-    let options = EmbeddedOptions { clock, commit_mode: CommitMode::Caller, synced: false, ..EmbeddedOptions::default() };
+    let options = EmbeddedOptions {
+        clock,
+        commit_mode: CommitMode::Caller,
+        synced: false,
+        ..EmbeddedOptions::default()
+    };
     let store = EmbeddedStore::open(directory.path(), options).unwrap();
     let step = super::options::PRUNE_BATCH_REVISIONS as Revision;
     let mut last = 0;
@@ -139,19 +159,26 @@ async fn prunes_expired_history_in_batches() {
 #[tokio::test]
 async fn watch_reads_old_history_from_disk() {
     let directory = tmpfs_dir();
-    let options = EmbeddedOptions { resident_bytes: 1000, history_changes: 600, ..EmbeddedOptions::default() };
+    let options = EmbeddedOptions {
+        resident_bytes: 1000,
+        history_changes: 600,
+        ..EmbeddedOptions::default()
+    };
     let store = EmbeddedStore::open(directory.path(), options).unwrap();
     for number in 0..500 {
         set(&store, if number % 2 == 0 { "/even" } else { "/odd" }, &number.to_string()).await;
     }
     assert!(store.memory.read().spilled_through() > 490);
-    let (mut active, mut idle) = (store.watch("/even", 1).await.unwrap(), store.watch("", 1).await.unwrap());
+    let (mut active, mut idle) =
+        (store.watch("/even", 1).await.unwrap(), store.watch("", 1).await.unwrap());
     let mut seen = Vec::new();
     while seen.len() < 250 {
         seen.extend_from_slice(&active.recv().await.unwrap().unwrap());
     }
-    let values: Vec<String> =
-        seen.iter().map(|change| String::from_utf8_lossy(&change.entry.as_ref().unwrap().value).into_owned()).collect();
+    let values: Vec<String> = seen
+        .iter()
+        .map(|change| String::from_utf8_lossy(&change.entry.as_ref().unwrap().value).into_owned())
+        .collect();
     assert_eq!(values, (0..500).step_by(2).map(|number| number.to_string()).collect::<Vec<_>>());
     assert_eq!(seen[7].previous, seen[6].entry);
     set(&store, "/even", "new").await;
@@ -168,7 +195,11 @@ async fn watch_reads_old_history_from_disk() {
 #[tokio::test]
 async fn replays_large_disk_history_in_batches() {
     let directory = tmpfs_dir();
-    let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() }).unwrap();
+    let store = EmbeddedStore::open(
+        directory.path(),
+        EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() },
+    )
+    .unwrap();
     conformance::replays_large_history_in_batches(&*store).await;
 }
 
@@ -176,7 +207,8 @@ async fn replays_large_disk_history_in_batches() {
 #[tokio::test]
 async fn skips_cancelled_writes() {
     let directory = tmpfs_dir();
-    let (disk, (blocked_tx, mut blocked_rx)) = (Arc::new(tokio::sync::Mutex::new(())), tokio::sync::mpsc::unbounded_channel());
+    let (disk, (blocked_tx, mut blocked_rx)) =
+        (Arc::new(tokio::sync::Mutex::new(())), tokio::sync::mpsc::unbounded_channel());
     let committer_disk = Arc::clone(&disk);
     let clock = Arc::new(move || {
         if committer_disk.try_lock().is_err() {
@@ -185,7 +217,11 @@ async fn skips_cancelled_writes() {
         }
         Duration::ZERO
     });
-    let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { clock, ..EmbeddedOptions::default() }).unwrap();
+    let store = EmbeddedStore::open(
+        directory.path(),
+        EmbeddedOptions { clock, ..EmbeddedOptions::default() },
+    )
+    .unwrap();
     let frozen = disk.lock().await;
     tokio::join!(set(&store, "first", "x"), async {
         blocked_rx.recv().await;
@@ -209,7 +245,9 @@ async fn relaxed_writes_sync_after_delay() {
         assert!(store.get(key).await.unwrap().0.is_some());
     }
     let connection = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
-    let synced = || -> i64 { connection.query_row("SELECT count(*) FROM changes", [], |row| row.get(0)).unwrap() };
+    let synced = || -> i64 {
+        connection.query_row("SELECT count(*) FROM changes", [], |row| row.get(0)).unwrap()
+    };
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
     tokio::time::timeout(Duration::from_secs(30), async {
         while synced() < 2 {
@@ -230,7 +268,8 @@ async fn strict_write_syncs_earlier_relaxed_writes() {
     }
     set(&store, "strict", "x").await;
     let connection = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
-    let rows: i64 = connection.query_row("SELECT count(*) FROM changes", [], |row| row.get(0)).unwrap();
+    let rows: i64 =
+        connection.query_row("SELECT count(*) FROM changes", [], |row| row.get(0)).unwrap();
     assert_eq!(rows, 51);
 }
 
@@ -268,8 +307,10 @@ fn one_owner_per_directory() {
 #[test]
 fn rejects_foreign_and_newer_files() {
     // (SQL statement, expected error, whether the file starts as a store)
-    let rows =
-        [("PRAGMA user_version = 2", "written by a newer piecework", true), ("CREATE TABLE other (x)", "is not a piecework store", false)];
+    let rows = [
+        ("PRAGMA user_version = 2", "written by a newer piecework", true),
+        ("CREATE TABLE other (x)", "is not a piecework store", false),
+    ];
     for (statement, expected, is_store) in rows {
         let directory = tempfile::tempdir().unwrap();
         if is_store {
@@ -278,19 +319,24 @@ fn rejects_foreign_and_newer_files() {
         let connection = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
         connection.execute_batch(statement).unwrap();
         drop(connection);
-        let error = EmbeddedStore::open(directory.path(), EmbeddedOptions::default()).map(|_| ()).unwrap_err();
+        let error = EmbeddedStore::open(directory.path(), EmbeddedOptions::default())
+            .map(|_| ())
+            .unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join(DATABASE_FILE), vec![b'x'; 8192]).unwrap();
-    let error = EmbeddedStore::open(directory.path(), EmbeddedOptions::default()).map(|_| ()).unwrap_err();
+    let error =
+        EmbeddedStore::open(directory.path(), EmbeddedOptions::default()).map(|_| ()).unwrap_err();
     assert!(error.to_string().contains("not a database"), "{error}");
 }
 
 /// Simulates a crash with outstanding reserved revisions by moving the counter past the newest row.
 fn simulate_crash(directory: &Path, reserved: Revision) {
     let connection = rusqlite::Connection::open(directory.join(DATABASE_FILE)).unwrap();
-    connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [reserved.cast_signed()]).unwrap();
+    connection
+        .execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [reserved.cast_signed()])
+        .unwrap();
 }
 
 #[tokio::test]
@@ -306,7 +352,9 @@ async fn lost_revisions_are_not_reused_or_served() {
         let newest = if reopened { 102 } else { 101 };
         assert_eq!(store.revision().await.unwrap(), newest);
         // (revision, whether it is available)
-        for (revision, available) in [(2, true), (3, true), (4, false), (50, false), (100, false), (101, true)] {
+        for (revision, available) in
+            [(2, true), (3, true), (4, false), (50, false), (100, false), (101, true)]
+        {
             let listed = keys(&store, "", Some(revision)).await;
             let watched = store.watch("", revision).await;
             if available {
@@ -361,7 +409,11 @@ async fn failed_write_publishes_nothing_and_loses_nothing() {
 #[tokio::test]
 async fn repack_preserves_entries() {
     let directory = tmpfs_dir();
-    let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() }).unwrap();
+    let store = EmbeddedStore::open(
+        directory.path(),
+        EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() },
+    )
+    .unwrap();
     set(&store, "kept", "1").await;
     let before = store.get("kept").await.unwrap().0.unwrap();
     for number in 0..1000 {
@@ -385,17 +437,33 @@ async fn discards_torn_last_write() {
     let acknowledged = set(&store, "acknowledged", "1").await;
     let committed_len = read(&log_name).len();
     let large = "x".repeat(20_000);
-    store.commit(write(vec![put("left", Expect::Absent, &large), put("right", Expect::Absent, &large)])).await.unwrap();
+    store
+        .commit(write(vec![
+            put("left", Expect::Absent, &large),
+            put("right", Expect::Absent, &large),
+        ]))
+        .await
+        .unwrap();
     let (file, log) = (read(DATABASE_FILE), read(&log_name));
-    for offset in (committed_len..log.len() - SECTOR).step_by(9 * SECTOR).chain([log.len() - SECTOR]) {
+    for offset in
+        (committed_len..log.len() - SECTOR).step_by(9 * SECTOR).chain([log.len() - SECTOR])
+    {
         let mut garbled = log.clone();
         garbled[offset..offset + SECTOR].fill(0xa5);
         for torn in [&log[..offset], &garbled] {
             let after = tmpfs_dir();
             std::fs::write(after.path().join(DATABASE_FILE), &file).unwrap();
             std::fs::write(after.path().join(&log_name), torn).unwrap();
-            assert_eq!(set(&open(after.path()), "next", "2").await, acknowledged + 1, "torn at {offset}");
-            assert_eq!(keys(&open(after.path()), "", None).await.unwrap(), ["acknowledged", "next"], "torn at {offset}");
+            assert_eq!(
+                set(&open(after.path()), "next", "2").await,
+                acknowledged + 1,
+                "torn at {offset}"
+            );
+            assert_eq!(
+                keys(&open(after.path()), "", None).await.unwrap(),
+                ["acknowledged", "next"],
+                "torn at {offset}"
+            );
         }
     }
 }
@@ -419,7 +487,11 @@ async fn restarts_wal_after_crash_and_failed_write() {
     let _reopened = open(crashed.path());
     assert_eq!(checkpointed_keys(crashed.path()).await, ["a"]);
 
-    other.execute_batch("CREATE TRIGGER full BEFORE INSERT ON changes BEGIN SELECT raise(ABORT, 'full'); END").unwrap();
+    other
+        .execute_batch(
+            "CREATE TRIGGER full BEFORE INSERT ON changes BEGIN SELECT raise(ABORT, 'full'); END",
+        )
+        .unwrap();
     assert!(checkpointed_keys(directory.path()).await.is_empty());
     store.commit(write(vec![put("b", Expect::Absent, "1")])).await.unwrap_err();
     assert_eq!(checkpointed_keys(directory.path()).await, ["a"]);
@@ -433,7 +505,9 @@ async fn caller_mode_does_not_advance_paused_clock() {
     let store = EmbeddedStore::open(directory.path(), options).unwrap();
     let start = tokio::time::Instant::now();
     for number in 0..20 {
-        let result = tokio::time::timeout(Duration::from_secs(1), set(&store, "a", &number.to_string())).await;
+        let result =
+            tokio::time::timeout(Duration::from_secs(1), set(&store, "a", &number.to_string()))
+                .await;
         assert_eq!(result.unwrap(), number + 2);
     }
     assert_eq!(start.elapsed(), Duration::ZERO);
@@ -452,7 +526,11 @@ struct TmpfsBackend(CommitMode, usize, tempfile::TempDir);
 #[async_trait::async_trait]
 impl conformance::TestBackend for TmpfsBackend {
     async fn open(&self) -> Arc<dyn Store> {
-        let options = EmbeddedOptions { commit_mode: self.0, resident_bytes: self.1, ..EmbeddedOptions::default() };
+        let options = EmbeddedOptions {
+            commit_mode: self.0,
+            resident_bytes: self.1,
+            ..EmbeddedOptions::default()
+        };
         EmbeddedStore::open(self.2.path(), options).unwrap()
     }
 
@@ -462,11 +540,23 @@ impl conformance::TestBackend for TmpfsBackend {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
+    #![
+        proptest_config(
+            ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() }
+        )
+    ]
     #[test]
-    fn matches_reference_model(in_caller in any::<bool>(), resident in 0..2000usize, steps in model::steps()) {
+    fn matches_reference_model(
+        in_caller in any::<bool>(),
+        resident in 0..2000usize,
+        steps in model::steps()
+    ) {
         let mode = if in_caller { CommitMode::Caller } else { CommitMode::Thread };
-        let backend = conformance::TestBackend::fresh(&TmpfsBackend(mode, resident, tempfile::tempdir().unwrap()));
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(model::run(&backend, steps));
+        let backend = conformance::TestBackend::fresh(
+            &TmpfsBackend(mode, resident, tempfile::tempdir().unwrap())
+        );
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
+            model::run(&backend, steps)
+        );
     }
 }

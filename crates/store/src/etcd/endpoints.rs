@@ -3,26 +3,34 @@
 //! Errors distinguish requests that were not sent from those with an unknown outcome. Only
 //! `Endpoints::read` retries, so its requests must be idempotent.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use http::uri::PathAndQuery;
 use piecework_telemetry::{append_sources, format_error_chain};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
-use tonic::client::Grpc;
-use tonic::metadata::MetadataValue;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{
+    Code, Request, Status, Streaming,
+    client::Grpc,
+    metadata::MetadataValue,
+    transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
+};
 use tonic_prost::ProstCodec;
 
-use super::options::{
-    ATTEMPT_TIMEOUT, CONNECT_TIMEOUT, EtcdOptions, INITIAL_BACKOFF, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, MAX_BACKOFF, MAX_MESSAGE_BYTES,
-    PAGE_BYTES,
+use super::{
+    options::{
+        ATTEMPT_TIMEOUT, CONNECT_TIMEOUT, EtcdOptions, INITIAL_BACKOFF, KEEP_ALIVE_INTERVAL,
+        KEEP_ALIVE_TIMEOUT, MAX_BACKOFF, MAX_MESSAGE_BYTES, PAGE_BYTES,
+    },
+    proto::{self, WatchCreateRequest, WatchRequest, WatchResponse},
 };
-use super::proto::{self, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::error::Error;
 
 /// etcd's error message for a compacted revision.
@@ -57,8 +65,12 @@ pub(super) struct Endpoints {
 /// Parses an endpoint URL. TLS is required except on loopback.
 fn parse_endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
     let invalid = |reason: &str| Error::InvalidOptions(format!("etcd endpoint {url:?}: {reason}"));
-    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| invalid("is not a URL like https://10.0.0.1:2379"))?;
-    let (scheme, host) = (endpoint.uri().scheme_str().unwrap_or_default().to_owned(), endpoint.uri().host().unwrap_or_default().to_owned());
+    let endpoint = Endpoint::from_shared(url.to_owned())
+        .map_err(|_| invalid("is not a URL like https://10.0.0.1:2379"))?;
+    let (scheme, host) = (
+        endpoint.uri().scheme_str().unwrap_or_default().to_owned(),
+        endpoint.uri().host().unwrap_or_default().to_owned(),
+    );
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -69,11 +81,20 @@ fn parse_endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
     match &*scheme {
         "http" => {
             let host = host.trim_start_matches('[').trim_end_matches(']');
-            let loopback = host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
-            if loopback { Ok(endpoint) } else { Err(invalid("http is allowed on loopback only: use https")) }
+            let loopback = host == "localhost"
+                || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
+            if loopback {
+                Ok(endpoint)
+            } else {
+                Err(invalid("http is allowed on loopback only: use https"))
+            }
         }
         "https" => {
-            let ca = options.tls.ca.as_ref().ok_or_else(|| invalid("https needs the CA certificate of etcd (--etcd-ca)"))?;
+            let ca = options
+                .tls
+                .ca
+                .as_ref()
+                .ok_or_else(|| invalid("https needs the CA certificate of etcd (--etcd-ca)"))?;
             let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
             if let Some((certificate, key)) = &options.tls.client {
                 tls = tls.identity(Identity::from_pem(certificate, key));
@@ -90,11 +111,19 @@ fn classify_status(status: &Status) -> CallError {
         return CallError::Compacted;
     }
     match status.code() {
-        Code::ResourceExhausted if message.contains("too many requests") => CallError::NotSent(message),
+        Code::ResourceExhausted if message.contains("too many requests") => {
+            CallError::NotSent(message)
+        }
         // The member is still joining. etcd 3.6 and later use this code.
-        Code::FailedPrecondition if message.contains("not supported for learner") => CallError::NotSent(message),
-        Code::ResourceExhausted if message.contains("larger than max") => CallError::Rejected(Error::TooLarge(message)),
-        Code::InvalidArgument | Code::OutOfRange if message.contains("too large") => CallError::Rejected(Error::TooLarge(message)),
+        Code::FailedPrecondition if message.contains("not supported for learner") => {
+            CallError::NotSent(message)
+        }
+        Code::ResourceExhausted if message.contains("larger than max") => {
+            CallError::Rejected(Error::TooLarge(message))
+        }
+        Code::InvalidArgument | Code::OutOfRange if message.contains("too large") => {
+            CallError::Rejected(Error::TooLarge(message))
+        }
         Code::InvalidArgument
         | Code::OutOfRange
         | Code::FailedPrecondition
@@ -142,10 +171,21 @@ impl Endpoints {
         if options.endpoints.is_empty() {
             return Err(Error::InvalidOptions("no etcd endpoints were specified".into()));
         }
-        let channels = options.endpoints.iter().map(|url| Ok(parse_endpoint(url, options)?.connect_lazy())).collect::<Result<Vec<_>, Error>>()?;
+        let channels = options
+            .endpoints
+            .iter()
+            .map(|url| Ok(parse_endpoint(url, options)?.connect_lazy()))
+            .collect::<Result<Vec<_>, Error>>()?;
         let (names, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
         let max_watch_bytes = options.history_bytes.clamp(PAGE_BYTES, MAX_MESSAGE_BYTES);
-        Ok(Endpoints { channels, max_watch_bytes, names, current: AtomicUsize::new(0), has_certificate, disabled_reason: OnceLock::new() })
+        Ok(Endpoints {
+            channels,
+            max_watch_bytes,
+            names,
+            current: AtomicUsize::new(0),
+            has_certificate,
+            disabled_reason: OnceLock::new(),
+        })
     }
 
     /// Makes all further calls fail with `reason`.
@@ -164,7 +204,8 @@ impl Endpoints {
 
     fn current_member(&self) -> (usize, Grpc<Channel>) {
         let index = self.current.load(Ordering::Relaxed) % self.channels.len();
-        let grpc = Grpc::new(self.channels[index].clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let grpc =
+            Grpc::new(self.channels[index].clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         (index, grpc)
     }
 
@@ -186,10 +227,18 @@ impl Endpoints {
         let (index, mut grpc) = self.current_member();
         let attempt = async {
             grpc.ready().await.map_err(|error| CallError::NotSent(format_error_chain(&error)))?;
-            let response = grpc.unary(require_leader(message), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default()).await;
+            let response = grpc
+                .unary(
+                    require_leader(message),
+                    PathAndQuery::from_static(path),
+                    ProstCodec::<Q, A>::default(),
+                )
+                .await;
             response.map(tonic::Response::into_inner).map_err(|status| classify_status(&status))
         };
-        let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(CallError::Unknown("request timed out".into())));
+        let outcome = timeout(ATTEMPT_TIMEOUT, attempt)
+            .await
+            .unwrap_or_else(|_| Err(CallError::Unknown("request timed out".into())));
         if let Err(CallError::NotSent(_) | CallError::Unknown(_)) = &outcome {
             self.fail_over(index);
         }
@@ -198,7 +247,12 @@ impl Endpoints {
 
     /// Retries an idempotent request until `deadline` has elapsed. Returns `None` if the requested
     /// revision is not available.
-    pub(super) async fn read<Q, A>(&self, path: &'static str, message: Q, deadline: Duration) -> Result<Option<A>, Error>
+    pub(super) async fn read<Q, A>(
+        &self,
+        path: &'static str,
+        message: Q,
+        deadline: Duration,
+    ) -> Result<Option<A>, Error>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -211,10 +265,22 @@ impl Endpoints {
                 Ok(response) => return Ok(Some(response)),
                 Err(CallError::Compacted) => return Ok(None),
                 Err(CallError::Rejected(error)) => return Err(error),
-                Err(CallError::NotSent(reason) | CallError::Unknown(reason)) if start.elapsed() >= deadline => {
-                    let connection_closed = self.has_certificate && ["connection closed", "broken pipe"].iter().any(|fragment| reason.contains(fragment));
-                    let hint = if connection_closed { " (has --etcd-cert expired? check the etcd log for certificate errors)" } else { "" };
-                    return Err(Error::Unavailable(format!("etcd at {}: {reason}{hint}", self.names)));
+                Err(CallError::NotSent(reason) | CallError::Unknown(reason))
+                    if start.elapsed() >= deadline =>
+                {
+                    let connection_closed = self.has_certificate
+                        && ["connection closed", "broken pipe"]
+                            .iter()
+                            .any(|fragment| reason.contains(fragment));
+                    let hint = if connection_closed {
+                        " (has --etcd-cert expired? check the etcd log for certificate errors)"
+                    } else {
+                        ""
+                    };
+                    return Err(Error::Unavailable(format!(
+                        "etcd at {}: {reason}{hint}",
+                        self.names
+                    )));
                 }
                 Err(_) => {
                     attempts += 1;
@@ -228,18 +294,26 @@ impl Endpoints {
 
     /// Opens a watch on the current member. Returns the member's index, for `fail_over`, and the
     /// response stream.
-    pub(super) async fn watch(&self, create: WatchCreateRequest) -> Result<(usize, Streaming<WatchResponse>), CallError> {
+    pub(super) async fn watch(
+        &self,
+        create: WatchCreateRequest,
+    ) -> Result<(usize, Streaming<WatchResponse>), CallError> {
         let (index, grpc) = self.current_member();
         let mut grpc = grpc.max_decoding_message_size(self.max_watch_bytes);
         // The request stream stays open: closing it would end the watch.
-        let requests = tokio_stream::once(WatchRequest { create_request: Some(create) }).chain(tokio_stream::pending());
+        let requests = tokio_stream::once(WatchRequest { create_request: Some(create) })
+            .chain(tokio_stream::pending());
         let attempt = async {
             grpc.ready().await.map_err(|error| CallError::NotSent(format_error_chain(&error)))?;
             let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
-            let responses = grpc.streaming(require_leader(requests), PathAndQuery::from_static(proto::WATCH), codec).await;
+            let responses = grpc
+                .streaming(require_leader(requests), PathAndQuery::from_static(proto::WATCH), codec)
+                .await;
             responses.map(tonic::Response::into_inner).map_err(|status| classify_status(&status))
         };
-        let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(CallError::Unknown("request timed out".into())));
+        let outcome = timeout(ATTEMPT_TIMEOUT, attempt)
+            .await
+            .unwrap_or_else(|_| Err(CallError::Unknown("request timed out".into())));
         match outcome {
             Ok(responses) => Ok((index, responses)),
             Err(failure) => {
@@ -277,7 +351,9 @@ mod tests {
             options.tls.ca = ca.then(String::new);
             match (parse_endpoint(url, &options), expected_error) {
                 (Ok(_), None) => {}
-                (Err(error), Some(fragment)) => assert!(error.to_string().contains(fragment), "{url}: {error}"),
+                (Err(error), Some(fragment)) => {
+                    assert!(error.to_string().contains(fragment), "{url}: {error}")
+                }
                 (outcome, _) => panic!("{url}: {:?}", outcome.map(drop)),
             }
         }
@@ -288,17 +364,29 @@ mod tests {
         // (status, expected classification)
         type Row = (Status, fn(&CallError) -> bool);
         let rows: [Row; 8] = [
-            (Status::failed_precondition("etcdserver: rpc not supported for learner"), |error| matches!(error, CallError::NotSent(_))),
-            (Status::resource_exhausted("grpc: received message larger than max (2 vs. 1)"), |error| {
-                matches!(error, CallError::Rejected(Error::TooLarge(_)))
+            (Status::failed_precondition("etcdserver: rpc not supported for learner"), |error| {
+                matches!(error, CallError::NotSent(_))
             }),
-            (Status::unavailable("etcdserver: leader changed"), |error| matches!(error, CallError::Unknown(_))),
-            (Status::resource_exhausted("etcdserver: too many requests"), |error| matches!(error, CallError::NotSent(_))),
+            (
+                Status::resource_exhausted("grpc: received message larger than max (2 vs. 1)"),
+                |error| matches!(error, CallError::Rejected(Error::TooLarge(_))),
+            ),
+            (Status::unavailable("etcdserver: leader changed"), |error| {
+                matches!(error, CallError::Unknown(_))
+            }),
+            (Status::resource_exhausted("etcdserver: too many requests"), |error| {
+                matches!(error, CallError::NotSent(_))
+            }),
             (Status::resource_exhausted("etcdserver: mvcc: database space exceeded"), |error| {
                 matches!(error, CallError::Rejected(Error::Backend(_)))
             }),
-            (Status::invalid_argument("etcdserver: request is too large"), |error| matches!(error, CallError::Rejected(Error::TooLarge(_)))),
-            (Status::out_of_range("etcdserver: mvcc: required revision has been compacted"), |error| matches!(error, CallError::Compacted)),
+            (Status::invalid_argument("etcdserver: request is too large"), |error| {
+                matches!(error, CallError::Rejected(Error::TooLarge(_)))
+            }),
+            (
+                Status::out_of_range("etcdserver: mvcc: required revision has been compacted"),
+                |error| matches!(error, CallError::Compacted),
+            ),
             (Status::unknown("h2 protocol error"), |error| matches!(error, CallError::Unknown(_))),
         ];
         for (status, is_expected) in rows {

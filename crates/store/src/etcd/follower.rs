@@ -3,23 +3,26 @@
 //! Transactions are published whole, in order and exactly once. If changes are lost to a compaction
 //! or restore, the cache is reloaded and watchers receive `Compacted`.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
-use super::endpoints::{CallError, Backoff, classify_stream_error};
-use super::layout::get;
-use super::options::{
-    ATTEMPT_TIMEOUT, COMPACT_BYTES, MIN_PAGE_ENTRIES, MAX_STALL_TIMEOUT, OPEN_DEADLINE, PAGE_BYTES, MAX_PAGE_ENTRIES, READ_DEADLINE,
-    MAX_REPLAY_REVISIONS, STALL_TIMEOUT,
+use super::{
+    endpoints::{Backoff, CallError, classify_stream_error},
+    layout::get,
+    options::{
+        ATTEMPT_TIMEOUT, COMPACT_BYTES, MAX_PAGE_ENTRIES, MAX_REPLAY_REVISIONS, MAX_STALL_TIMEOUT,
+        MIN_PAGE_ENTRIES, OPEN_DEADLINE, PAGE_BYTES, READ_DEADLINE, STALL_TIMEOUT,
+    },
+    proto::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest},
+    shared::SharedState,
 };
-use super::proto::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest};
-use super::shared::SharedState;
-use crate::error::Error;
-use crate::model::{Change, Entry};
-use crate::record::RecordedChange;
+use crate::{
+    error::Error,
+    model::{Change, Entry},
+    record::RecordedChange,
+};
 
 /// Why a watch ended.
 #[derive(Debug)]
@@ -69,24 +72,35 @@ async fn load_from(shared: &SharedState, mut base: i64) -> Result<Position, Erro
 
 /// Returns the oldest available revision within the replay limit.
 async fn replay_start_revision(shared: &SharedState) -> Result<i64, Error> {
-    let request = RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest()) };
-    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?;
+    let request =
+        RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest()) };
+    let response: Option<RangeResponse> =
+        shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?;
     let base = match response {
         Some(_) => shared.format.create_revision,
         None => compacted_revision(shared).await?,
     };
-    Ok(base.max(current_revision(shared).await? - i64::try_from(MAX_REPLAY_REVISIONS).unwrap_or(i64::MAX)).max(shared.format.create_revision))
+    Ok(base
+        .max(
+            current_revision(shared).await?
+                - i64::try_from(MAX_REPLAY_REVISIONS).unwrap_or(i64::MAX),
+        )
+        .max(shared.format.create_revision))
 }
 
 async fn current_revision(shared: &SharedState) -> Result<i64, Error> {
-    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
+    let response: Option<RangeResponse> =
+        shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
     Ok(proto::revision(response.unwrap_or_default().header.as_ref()))
 }
 
 /// Returns etcd's compacted revision, which etcd reports to a watch that starts before it.
 async fn compacted_revision(shared: &SharedState) -> Result<i64, Error> {
-    let create =
-        WatchCreateRequest { key: shared.layout.newest(), start_revision: shared.format.create_revision, ..WatchCreateRequest::default() };
+    let create = WatchCreateRequest {
+        key: shared.layout.newest(),
+        start_revision: shared.format.create_revision,
+        ..WatchCreateRequest::default()
+    };
     let mut backoff = Backoff::new();
     for _ in 0..shared.endpoints.len() * 2 {
         if let Ok((member, mut responses)) = shared.endpoints.watch(create.clone()).await {
@@ -103,16 +117,23 @@ async fn compacted_revision(shared: &SharedState) -> Result<i64, Error> {
         }
         backoff.wait().await;
     }
-    Err(Error::Unavailable(format!("failed to get the compacted revision from etcd at {}", shared.endpoints.names())))
+    Err(Error::Unavailable(format!(
+        "failed to get the compacted revision from etcd at {}",
+        shared.endpoints.names()
+    )))
 }
 
 /// Returns all entries at `revision` and the last transaction ID, or `None` if the revision is not
 /// available.
-async fn read_snapshot(shared: &SharedState, revision: i64) -> Result<Option<(Vec<Entry>, Bytes)>, Error> {
+async fn read_snapshot(
+    shared: &SharedState,
+    revision: i64,
+) -> Result<Option<(Vec<Entry>, Bytes)>, Error> {
     let (mut key, range_end) = shared.layout.range();
     let (mut entries, mut transaction_id, mut limit) = (Vec::new(), Bytes::new(), MAX_PAGE_ENTRIES);
     loop {
-        let request = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, revision };
+        let request =
+            RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, revision };
         // etcd limits pages only by entry count, so a failed page may have been too large.
         let page: Option<RangeResponse> = if limit > MIN_PAGE_ENTRIES {
             let Ok(page) = shared.endpoints.call(proto::RANGE, request).await else {
@@ -128,7 +149,8 @@ async fn read_snapshot(shared: &SharedState, revision: i64) -> Result<Option<(Ve
         if let Some(pair) = page.kvs.iter().find(|pair| shared.layout.is_newest(&pair.key)) {
             transaction_id = Bytes::copy_from_slice(&pair.value);
         }
-        limit = next_page_entries(page.kvs.len(), page.kvs.iter().map(|pair| pair.value.len()).sum());
+        limit =
+            next_page_entries(page.kvs.len(), page.kvs.iter().map(|pair| pair.value.len()).sum());
         match page.kvs.last() {
             Some(last) if page.more => key = [&last.key[..], &[0]].concat(),
             _ => return Ok(Some((entries, transaction_id))),
@@ -138,7 +160,9 @@ async fn read_snapshot(shared: &SharedState, revision: i64) -> Result<Option<(Ve
 
 /// Returns the next page's entry limit, based on the size of the previous page.
 fn next_page_entries(entries: usize, bytes: usize) -> i64 {
-    i64::try_from(PAGE_BYTES * entries / bytes.max(1)).unwrap_or(i64::MAX).clamp(MIN_PAGE_ENTRIES, MAX_PAGE_ENTRIES)
+    i64::try_from(PAGE_BYTES * entries / bytes.max(1))
+        .unwrap_or(i64::MAX)
+        .clamp(MIN_PAGE_ENTRIES, MAX_PAGE_ENTRIES)
 }
 
 /// Watches etcd until cancelled, or until the store in etcd is replaced.
@@ -160,7 +184,10 @@ pub(super) async fn follow(shared: Arc<SharedState>, mut position: Position) {
             WatchEnd::Gap | WatchEnd::TooLarge => match reload(&shared, &end).await {
                 Ok(None) => return disable_store(&shared),
                 Ok(Some(loaded)) => {
-                    tracing::warn!(revision = loaded.next - 1, "missed changes in etcd; reloaded the store");
+                    tracing::warn!(
+                        revision = loaded.next - 1,
+                        "missed changes in etcd; reloaded the store"
+                    );
                     position = loaded;
                     if position.next == before {
                         backoff.wait().await;
@@ -177,11 +204,14 @@ pub(super) async fn follow(shared: Arc<SharedState>, mut position: Position) {
 
 /// Reloads the cache. Returns `None` if etcd now contains a different store.
 async fn reload(shared: &SharedState, end: &WatchEnd) -> Result<Option<Position>, Error> {
-    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
+    let response: Option<RangeResponse> =
+        shared.endpoints.read(proto::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
     match response.unwrap_or_default().kvs.first() {
         None => Err(shared.store_missing_error()),
         Some(format) if *format != shared.format => Ok(None),
-        Some(_) if matches!(end, WatchEnd::TooLarge) => load_from(shared, current_revision(shared).await?).await.map(Some),
+        Some(_) if matches!(end, WatchEnd::TooLarge) => {
+            load_from(shared, current_revision(shared).await?).await.map(Some)
+        }
         Some(_) => load(shared).await.map(Some),
     }
 }
@@ -189,7 +219,10 @@ async fn reload(shared: &SharedState, end: &WatchEnd) -> Result<Option<Position>
 /// Stops serving. The new store has different revisions and a different CA, and may be an
 /// incomplete copy.
 fn disable_store(shared: &SharedState) {
-    let reason = format!("the piecework store in etcd at {} was replaced; restart this server", shared.endpoints.names());
+    let reason = format!(
+        "the piecework store in etcd at {} was replaced; restart this server",
+        shared.endpoints.names()
+    );
     tracing::error!("{reason}");
     shared.endpoints.disable(reason);
     shared.memory.write().close();
@@ -212,11 +245,14 @@ async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Dur
         Err(error) => return WatchEnd::Disconnected(error.to_string()),
     }
     let (key, range_end) = shared.layout.range();
-    let create = WatchCreateRequest { key, range_end, start_revision: position.next, progress_notify: true };
+    let create =
+        WatchCreateRequest { key, range_end, start_revision: position.next, progress_notify: true };
     let (member, mut responses) = match shared.endpoints.watch(create).await {
         Ok(opened) => opened,
         Err(CallError::Compacted) => return WatchEnd::Gap,
-        Err(CallError::NotSent(reason) | CallError::Unknown(reason)) => return WatchEnd::Disconnected(reason),
+        Err(CallError::NotSent(reason) | CallError::Unknown(reason)) => {
+            return WatchEnd::Disconnected(reason);
+        }
         Err(CallError::Rejected(error)) => return WatchEnd::Disconnected(error.to_string()),
     };
     let mut last_response = Instant::now();
@@ -262,7 +298,12 @@ async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Dur
             return WatchEnd::Disconnected(response.cancel_reason);
         }
         // The format key changes only when the store is deleted.
-        if response.events.iter().filter_map(|event| event.kv.as_ref()).any(|pair| pair.key == shared.format.key) {
+        if response
+            .events
+            .iter()
+            .filter_map(|event| event.kv.as_ref())
+            .any(|pair| pair.key == shared.format.key)
+        {
             return WatchEnd::Gap;
         }
         if !response.events.is_empty() {
@@ -280,8 +321,12 @@ async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Dur
 async fn can_resume(shared: &SharedState, position: &Position) -> Result<bool, Error> {
     // This is a quorum read.
     let request = RangeRequest { revision: position.next - 1, ..get(shared.layout.newest()) };
-    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, request, READ_DEADLINE).await?;
-    Ok(response.is_some_and(|response| response.kvs.first().map(|pair| pair.value.clone()).unwrap_or_default() == position.transaction_id))
+    let response: Option<RangeResponse> =
+        shared.endpoints.read(proto::RANGE, request, READ_DEADLINE).await?;
+    Ok(response.is_some_and(|response| {
+        response.kvs.first().map(|pair| pair.value.clone()).unwrap_or_default()
+            == position.transaction_id
+    }))
 }
 
 /// Publishes the events of one watch response.
@@ -291,7 +336,8 @@ fn publish(shared: &SharedState, events: &[Event], position: &mut Position) {
     let mut memory = shared.memory.write();
     let mut staged = Vec::new();
     // A key may change more than once in a response.
-    let mut touched: std::collections::BTreeMap<Arc<str>, Option<Entry>> = std::collections::BTreeMap::new();
+    let mut touched: std::collections::BTreeMap<Arc<str>, Option<Entry>> =
+        std::collections::BTreeMap::new();
     let mut transaction_ids = Vec::new();
     for event in events {
         let Some(pair) = &event.kv else { continue };
@@ -308,12 +354,17 @@ fn publish(shared: &SharedState, events: &[Event], position: &mut Position) {
             None => memory.stored(name).map(|stored| stored.entry.clone()),
         };
         let key = previous.as_ref().map_or_else(|| Arc::from(name), |entry| entry.key.clone());
-        let entry = (event.r#type == EventType::Put as i32).then(|| layout.entry_with_key(key.clone(), pair));
+        let entry = (event.r#type == EventType::Put as i32)
+            .then(|| layout.entry_with_key(key.clone(), pair));
         if entry.is_none() && previous.is_none() {
             continue;
         }
         touched.insert(key.clone(), entry.clone());
-        staged.push(RecordedChange { change: Change { key, revision, entry, previous }, row: 0, previous_row: None });
+        staged.push(RecordedChange {
+            change: Change { key, revision, entry, previous },
+            row: 0,
+            previous_row: None,
+        });
     }
     let (now, newest) = (shared.now(), layout.revision(last));
     memory.publish(staged, newest, now);
@@ -337,7 +388,8 @@ fn publish(shared: &SharedState, events: &[Event], position: &mut Position) {
 pub(super) async fn compact(shared: &SharedState, oldest: i64) -> Result<(), Error> {
     let request = proto::CompactionRequest { revision: oldest };
     // An already compacted revision counts as success.
-    let _: Option<proto::CompactionResponse> = shared.endpoints.read(proto::COMPACT, request, READ_DEADLINE).await?;
+    let _: Option<proto::CompactionResponse> =
+        shared.endpoints.read(proto::COMPACT, request, READ_DEADLINE).await?;
     Ok(())
 }
 
@@ -347,7 +399,13 @@ mod tests {
 
     #[test]
     fn page_limit_shrinks_for_large_objects() {
-        for (entries, bytes, next) in [(500, 1 << 20, 500), (500, 500 << 20, 8), (4, 6 << 20, 5), (4, 32 << 20, 4), (4, 0, 500)] {
+        for (entries, bytes, next) in [
+            (500, 1 << 20, 500),
+            (500, 500 << 20, 8),
+            (4, 6 << 20, 5),
+            (4, 32 << 20, 4),
+            (4, 0, 500),
+        ] {
             assert_eq!(next_page_entries(entries, bytes), next, "{entries} {bytes}");
         }
     }
@@ -366,7 +424,11 @@ mod tests {
             (&WatchEnd::Gap, false, 4, 4),
         ];
         for (end, made_progress, previous, next) in rows {
-            assert_eq!(next_stall_timeout(end, made_progress, Duration::from_secs(previous)), Duration::from_secs(next), "{end:?} {made_progress} {previous}");
+            assert_eq!(
+                next_stall_timeout(end, made_progress, Duration::from_secs(previous)),
+                Duration::from_secs(next),
+                "{end:?} {made_progress} {previous}"
+            );
         }
     }
 }

@@ -3,10 +3,12 @@
 //! A slow reader does not keep history alive. If the changes are pruned before it reads them, it
 //! fails with `Compacted`.
 
-use crate::error::Error;
-use crate::memory::SharedCache;
-use crate::model::{Change, Revision};
-use crate::watch::{CHANGES_PER_READ, HistorySource};
+use crate::{
+    error::Error,
+    memory::SharedCache,
+    model::{Change, Revision},
+    watch::{CHANGES_PER_READ, HistorySource},
+};
 
 /// Reads the changes under a key prefix within a range of revisions.
 #[derive(Debug)]
@@ -18,7 +20,12 @@ pub(super) struct HistoryReader {
 }
 
 impl HistoryReader {
-    pub(super) fn new(memory: &SharedCache, prefix: &str, after: Revision, through: Revision) -> Self {
+    pub(super) fn new(
+        memory: &SharedCache,
+        prefix: &str,
+        after: Revision,
+        through: Revision,
+    ) -> Self {
         HistoryReader { memory: memory.clone(), prefix: prefix.to_owned(), after, through }
     }
 }
@@ -28,7 +35,12 @@ impl HistorySource for HistoryReader {
         if self.after >= self.through {
             return None;
         }
-        let read = self.memory.read().changes_after(&self.prefix, self.after, self.through, CHANGES_PER_READ);
+        let read = self.memory.read().changes_after(
+            &self.prefix,
+            self.after,
+            self.through,
+            CHANGES_PER_READ,
+        );
         self.after = read.as_ref().map_or(self.through, |(_, last)| *last);
         Some(read.map(|(changes, _)| changes))
     }

@@ -11,9 +11,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::proto::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Request, RequestOp};
-use crate::error::Error;
-use crate::model::{Entry, Revision};
+use super::proto::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest,
+    Request, RequestOp,
+};
+use crate::{
+    error::Error,
+    model::{Entry, Revision},
+};
 
 /// The layout version. Stores with a higher version are rejected.
 const LAYOUT_VERSION: u64 = 1;
@@ -44,7 +49,12 @@ pub(super) fn get(key: Vec<u8>) -> RangeRequest {
 
 /// The condition that a key was last changed at `revision` (0: does not exist).
 pub(super) fn unchanged(key: Vec<u8>, revision: i64) -> Compare {
-    Compare { result: CompareResult::Equal as i32, target: CompareTarget::Mod as i32, key, mod_revision: Some(revision) }
+    Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Mod as i32,
+        key,
+        mod_revision: Some(revision),
+    }
 }
 
 /// The condition that a key was not written after `revision`.
@@ -62,16 +72,23 @@ pub(super) fn delete(key: Vec<u8>) -> RequestOp {
 
 impl Layout {
     pub(super) fn parse(prefix: &str, text: &[u8]) -> Result<Self, Error> {
-        let foreign = || Error::InvalidFormat(format!("{prefix}format in etcd was not written by piecework: choose another --etcd-prefix"));
+        let foreign = || {
+            Error::InvalidFormat(format!(
+                "{prefix}format in etcd was not written by piecework: choose another --etcd-prefix"
+            ))
+        };
         let text = std::str::from_utf8(text).map_err(|_| foreign())?;
-        let number = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
+        let number = |name: &str| {
+            text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
+        };
         if !text.starts_with("piecework store\n") {
             return Err(foreign());
         }
         let version = number("version ").ok_or_else(foreign)?;
         if version > LAYOUT_VERSION {
             return Err(Error::InvalidFormat(format!(
-                "the store in etcd has layout version {version} and was written by a newer piecework; this one supports versions up to {LAYOUT_VERSION}"
+                "the store in etcd has layout version {version} and was written by a newer \
+                 piecework; this one supports versions up to {LAYOUT_VERSION}"
             )));
         }
         Ok(Layout::new(prefix, number("offset ").ok_or_else(foreign)?))
@@ -158,13 +175,21 @@ mod tests {
             assert_eq!(layout.key(other.as_bytes()), None);
         }
         assert_eq!(layout.range(), (b"/piecework/".to_vec(), b"/piecework0".to_vec()));
-        assert_eq!((layout.revision(5), layout.etcd_revision(1005), layout.etcd_revision(3)), (1005, 5, 0));
+        assert_eq!(
+            (layout.revision(5), layout.etcd_revision(1005), layout.etcd_revision(3)),
+            (1005, 5, 0)
+        );
     }
 
     #[test]
     fn entry_does_not_retain_response_buffer() {
         let message = Bytes::from(vec![b'x'; 1000]);
-        let pair = KeyValue { key: Bytes::from("/p/objects/a"), value: message.slice(..3), create_revision: 1, mod_revision: 1 };
+        let pair = KeyValue {
+            key: Bytes::from("/p/objects/a"),
+            value: message.slice(..3),
+            create_revision: 1,
+            mod_revision: 1,
+        };
         let entry = Layout::new("/p/", 0).entry(&pair).unwrap();
         drop(pair);
         assert_eq!(entry.value, "xxx");

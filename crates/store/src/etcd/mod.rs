@@ -28,25 +28,28 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
-use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval};
-
-pub use options::{COMPACT_INTERVAL, DEFAULT_PREFIX, EtcdOptions, EtcdTls};
-use options::{OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE, MAX_CONCURRENT_WRITES};
-
-use crate::error::Error;
-use crate::memory::{Cache, PreviousStates, SharedCache};
-use crate::model::{Committed, Entry, Usage, Page, Revision, Transaction};
-use crate::store::Store;
-use crate::watch::Watch;
 use endpoints::Endpoints;
 use history_reader::HistoryReader;
 use layout::Layout;
+pub use options::{COMPACT_INTERVAL, DEFAULT_PREFIX, EtcdOptions, EtcdTls};
+use options::{MAX_CONCURRENT_WRITES, OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE};
 use proto::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
 use read_index::ReadIndex;
-use shared::{TransactionTracker, SharedState};
+use shared::{SharedState, TransactionTracker};
+use tokio::{
+    sync::{Notify, Semaphore, oneshot, watch},
+    task::JoinSet,
+    time::{MissedTickBehavior, interval},
+};
 use writer::Writer;
+
+use crate::{
+    error::Error,
+    memory::{Cache, PreviousStates, SharedCache},
+    model::{Committed, Entry, Page, Revision, Transaction, Usage},
+    store::Store,
+    watch::Watch,
+};
 
 /// A store in an etcd cluster. Any number of processes may have it open.
 pub struct EtcdStore {
@@ -69,7 +72,10 @@ impl EtcdStore {
     /// prefix, and [`Error::Backend`] if etcd rejects a request.
     pub async fn open(options: EtcdOptions) -> Result<Arc<Self>, Error> {
         if !options.prefix.ends_with('/') {
-            return Err(Error::InvalidOptions(format!("the prefix {:?} in etcd must end with a slash", options.prefix)));
+            return Err(Error::InvalidOptions(format!(
+                "the prefix {:?} in etcd must end with a slash",
+                options.prefix
+            )));
         }
         let endpoints = Endpoints::new(&options)?;
         let format = get_or_create_format(&endpoints, &options).await?;
@@ -125,16 +131,23 @@ impl Drop for EtcdStore {
 }
 
 /// Returns the format key, creating the store if it is missing and the options allow it.
-async fn get_or_create_format(endpoints: &Endpoints, options: &EtcdOptions) -> Result<KeyValue, Error> {
+async fn get_or_create_format(
+    endpoints: &Endpoints,
+    options: &EtcdOptions,
+) -> Result<KeyValue, Error> {
     let key = layout::format_key(&options.prefix);
     loop {
-        let response: Option<RangeResponse> = endpoints.read(proto::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
+        let response: Option<RangeResponse> =
+            endpoints.read(proto::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
         let response = response.unwrap_or_default();
         if let Some(pair) = response.kvs.first() {
             return Ok(pair.clone());
         }
         if !options.create_if_missing {
-            return Err(Error::InvalidOptions(format!("no store found under {}; check --etcd-prefix", options.prefix)));
+            return Err(Error::InvalidOptions(format!(
+                "no store found under {}; check --etcd-prefix",
+                options.prefix
+            )));
         }
         let current = u64::try_from(proto::revision(response.header.as_ref())).unwrap_or(0);
         let offset = options.first_revision.saturating_sub(current);
@@ -172,7 +185,12 @@ async fn compact_periodically(shared: Arc<SharedState>) {
         match follower::compact(&shared, shared.layout.etcd_revision(oldest)).await {
             Ok(()) => {}
             Err(error @ Error::Unavailable(_)) => tracing::debug!(%error, "failed to compact etcd"),
-            Err(error) => tracing::warn!(%error, "etcd rejected a compaction; its database will grow until it is full"),
+            Err(error) => {
+                tracing::warn!(
+                    %error,
+                    "etcd rejected a compaction; its database will grow until it is full"
+                )
+            }
         }
     }
 }
@@ -191,7 +209,13 @@ impl Store for EtcdStore {
         Ok((memory.entry(key).cloned(), revision))
     }
 
-    async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, Error> {
+    async fn list(
+        &self,
+        prefix: &str,
+        start: Option<&str>,
+        limit: usize,
+        at: Option<Revision>,
+    ) -> Result<Page, Error> {
         match at {
             Some(revision) => self.catch_up_to(revision).await?,
             None => self.catch_up().await?,
@@ -218,7 +242,11 @@ impl Store for EtcdStore {
         memory.check_available(after)?;
         let through = memory.newest();
         let live = memory.watch(prefix, through)?;
-        Ok(if after < through { live.with_history(HistoryReader::new(&self.shared.memory, prefix, after, through)) } else { live })
+        Ok(if after < through {
+            live.with_history(HistoryReader::new(&self.shared.memory, prefix, after, through))
+        } else {
+            live
+        })
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

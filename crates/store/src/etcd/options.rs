@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use crate::embedded::{HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES, MonotonicClock, monotonic_clock};
-use crate::history::HistoryLimits;
+use crate::{
+    embedded::{HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES, MonotonicClock, monotonic_clock},
+    history::HistoryLimits,
+};
 
 /// The default key prefix in etcd.
 pub const DEFAULT_PREFIX: &str = "/piecework/";
@@ -96,6 +98,12 @@ impl EtcdOptions {
 
     /// Returns the embedded store's history limits, with the size capped by `history_bytes`.
     pub(super) fn history_limits(&self) -> HistoryLimits {
-        HistoryLimits { changes: HISTORY_CHANGES, bytes: self.history_bytes, age: HISTORY_AGE, prune_batch: usize::MAX, resident: None }
+        HistoryLimits {
+            changes: HISTORY_CHANGES,
+            bytes: self.history_bytes,
+            age: HISTORY_AGE,
+            prune_batch: usize::MAX,
+            resident: None,
+        }
     }
 }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::layout::get;
-use super::options::{READ_DEADLINE, MAX_QUEUED_READERS};
-use super::proto::{self, RangeResponse};
-use super::shared::SharedState;
-use crate::error::Error;
-use crate::model::Revision;
+use super::{
+    layout::get,
+    options::{MAX_QUEUED_READERS, READ_DEADLINE},
+    proto::{self, RangeResponse},
+    shared::SharedState,
+};
+use crate::{error::Error, model::Revision};
 
 type Reader = oneshot::Sender<Result<Revision, Error>>;
 
@@ -56,11 +57,14 @@ async fn serve(shared: Arc<SharedState>, mut readers: mpsc::Receiver<Reader>) {
 pub(super) async fn fetch_latest_revision(shared: &SharedState) -> Result<Revision, Error> {
     // Read this first, because the cache may advance during the request.
     let cached = shared.layout.etcd_revision(shared.memory.read().newest());
-    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), READ_DEADLINE).await?;
+    let response: Option<RangeResponse> =
+        shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), READ_DEADLINE).await?;
     let response = response.unwrap_or_default();
     if proto::revision(response.header.as_ref()) < cached {
         shared.stalled.notify_one();
-        return Err(Error::Unavailable("etcd was rolled back to an earlier revision; reloading the store".into()));
+        return Err(Error::Unavailable(
+            "etcd was rolled back to an earlier revision; reloading the store".into(),
+        ));
     }
     match response.kvs.first() {
         Some(pair) => Ok(shared.layout.revision(pair.mod_revision)),

@@ -1,22 +1,22 @@
 //! State shared by the tasks of an etcd store.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout},
+};
 
-use super::endpoints::Endpoints;
-use super::layout::Layout;
-use super::options::STALL_TIMEOUT;
-use super::proto::KeyValue;
-use crate::embedded::MonotonicClock;
-use crate::error::Error;
-use crate::history::HistoryLimits;
-use crate::memory::SharedCache;
-use crate::model::Revision;
+use super::{endpoints::Endpoints, layout::Layout, options::STALL_TIMEOUT, proto::KeyValue};
+use crate::{
+    embedded::MonotonicClock, error::Error, history::HistoryLimits, memory::SharedCache,
+    model::Revision,
+};
 
 pub(super) struct SharedState {
     pub endpoints: Endpoints,
@@ -37,7 +37,11 @@ pub(super) struct SharedState {
 
 impl SharedState {
     /// Waits until the cache has reached `revision`.
-    pub(super) async fn wait_for_revision(&self, revision: Revision, deadline: Duration) -> Result<(), Error> {
+    pub(super) async fn wait_for_revision(
+        &self,
+        revision: Revision,
+        deadline: Duration,
+    ) -> Result<(), Error> {
         let start = Instant::now();
         let mut newest = self.newest.subscribe();
         while *newest.borrow_and_update() < revision {
@@ -47,7 +51,10 @@ impl SharedState {
                 Err(_) => self.stalled.notify_one(),
             }
             if start.elapsed() >= deadline {
-                return Err(Error::Unavailable(format!("timed out waiting for changes from etcd at {}", self.endpoints.names())));
+                return Err(Error::Unavailable(format!(
+                    "timed out waiting for changes from etcd at {}",
+                    self.endpoints.names()
+                )));
             }
         }
         Ok(())
@@ -55,7 +62,10 @@ impl SharedState {
 
     /// Returns the error for a store that has disappeared from etcd.
     pub(super) fn store_missing_error(&self) -> Error {
-        Error::Unavailable(format!("etcd at {} no longer contains this server's store", self.endpoints.names()))
+        Error::Unavailable(format!(
+            "etcd at {} no longer contains this server's store",
+            self.endpoints.names()
+        ))
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -95,7 +105,10 @@ impl TransactionTracker {
 
     /// Marks the outcome of all pending transactions as unknown, after changes were missed.
     pub(super) fn mark_all_unknown(&self) {
-        self.lock().values_mut().filter(|outcome| matches!(outcome, Outcome::Pending)).for_each(|outcome| *outcome = Outcome::Unknown);
+        self.lock()
+            .values_mut()
+            .filter(|outcome| matches!(outcome, Outcome::Pending))
+            .for_each(|outcome| *outcome = Outcome::Unknown);
     }
 }
 
@@ -110,7 +123,11 @@ impl TrackedTransaction<'_> {
     pub(super) fn revision(&self) -> Result<Option<Revision>, Error> {
         match self.tracker.lock().get(&self.id) {
             Some(Outcome::Applied(revision)) => Ok(Some(*revision)),
-            Some(Outcome::Unknown) => Err(Error::TimedOut("the outcome of the write is unknown: etcd's response and watch events were both lost".into())),
+            Some(Outcome::Unknown) => Err(Error::TimedOut(
+                "the outcome of the write is unknown: etcd's response and watch events were both \
+                 lost"
+                    .into(),
+            )),
             Some(Outcome::Pending) | None => Ok(None),
         }
     }

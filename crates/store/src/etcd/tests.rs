@@ -2,24 +2,34 @@
 //! restores.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
-use proptest::strategy::{Strategy, ValueTree};
-use proptest::test_runner::TestRunner;
+use proptest::{
+    strategy::{Strategy, ValueTree},
+    test_runner::TestRunner,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-
-use super::cluster_fixture::Etcd;
-use super::*;
-use crate::model::{Expect, Op};
-use crate::tests::conformance::{self, TestBackend, delete, put, set, write};
-use crate::tests::model;
-use crate::watch::CHANGES_PER_READ;
+use super::{cluster_fixture::Etcd, *};
+use crate::{
+    model::{Expect, Op},
+    tests::{
+        conformance::{self, TestBackend, delete, put, set, write},
+        model,
+    },
+    watch::CHANGES_PER_READ,
+};
 
 /// A counter for unique instance names.
 static NEXT_INSTANCE: AtomicU32 = AtomicU32::new(0);
@@ -47,7 +57,11 @@ impl TestBackend for EtcdBackend {
 
     fn fresh(&self) -> Self {
         let number = self.next_prefix.fetch_add(1, Ordering::Relaxed);
-        EtcdBackend { urls: self.urls.clone(), prefix: format!("/{number}/"), next_prefix: self.next_prefix.clone() }
+        EtcdBackend {
+            urls: self.urls.clone(),
+            prefix: format!("/{number}/"),
+            next_prefix: self.next_prefix.clone(),
+        }
     }
 }
 
@@ -57,7 +71,8 @@ const MODEL_CASES: usize = 25;
 #[ignore = "requires etcd"]
 async fn passes_conformance_suite() {
     let etcd = Etcd::start(1, None);
-    let backend = EtcdBackend { urls: etcd.urls(), prefix: "/first/".into(), next_prefix: Arc::default() };
+    let backend =
+        EtcdBackend { urls: etcd.urls(), prefix: "/first/".into(), next_prefix: Arc::default() };
     conformance::run_all(&backend).await;
     let mut runner = TestRunner::deterministic();
     for _ in 0..MODEL_CASES {
@@ -78,7 +93,10 @@ async fn reads_are_never_stale() {
         let revision = set(&**writer, "/k", &number.to_string()).await;
         let (entry, read_revision) = reader.get("/k").await.unwrap();
         let entry = entry.unwrap();
-        assert_eq!((&entry.value[..], entry.mod_revision), (number.to_string().as_bytes(), revision));
+        assert_eq!(
+            (&entry.value[..], entry.mod_revision),
+            (number.to_string().as_bytes(), revision)
+        );
         assert!(read_revision >= revision && reader.revision().await.unwrap() >= revision);
         assert_eq!(reader.list("/k", None, 0, None).await.unwrap().entries, [entry]);
     }
@@ -88,7 +106,9 @@ async fn reads_are_never_stale() {
     right.revision().await.unwrap();
     let mut seen = Vec::new();
     while let Ok(batch) = watch.try_recv() {
-        seen.extend(batch.unwrap().iter().map(|change| String::from_utf8(change.entry.as_ref().unwrap().value.to_vec()).unwrap()));
+        seen.extend(batch.unwrap().iter().map(|change| {
+            String::from_utf8(change.entry.as_ref().unwrap().value.to_vec()).unwrap()
+        }));
     }
     assert_eq!(seen, (0..200).map(|number| number.to_string()).collect::<Vec<_>>());
 }
@@ -120,7 +140,8 @@ async fn contending_writers_lose_no_update() {
     let etcd = Etcd::start(1, None);
     let stores = [open(&etcd, "/p/").await, open(&etcd, "/p/").await];
     set(&*stores[0], "/count", "0").await;
-    let workers: Vec<_> = (0..8).map(|worker| tokio::spawn(increment(stores[worker % 2].clone(), 25))).collect();
+    let workers: Vec<_> =
+        (0..8).map(|worker| tokio::spawn(increment(stores[worker % 2].clone(), 25))).collect();
     for worker in workers {
         worker.await.unwrap();
     }
@@ -133,7 +154,11 @@ async fn increment(store: Arc<EtcdStore>, times: usize) {
         loop {
             let entry = store.get("/count").await.unwrap().0.unwrap();
             let number: u64 = std::str::from_utf8(&entry.value).unwrap().parse().unwrap();
-            let ops = vec![put("/count", Expect::Revision(entry.mod_revision), &(number + 1).to_string())];
+            let ops = vec![put(
+                "/count",
+                Expect::Revision(entry.mod_revision),
+                &(number + 1).to_string(),
+            )];
             match store.commit(write(ops)).await {
                 Ok(_) => break,
                 Err(Error::Conflict { .. }) => {}
@@ -156,7 +181,10 @@ async fn handles_compaction_by_another_server() {
     first.compact(start + 40).await.unwrap();
     let second = open(&etcd, "/p/").await;
     assert!(matches!(second.watch("/", start + 39).await, Err(Error::Compacted { .. })));
-    assert!(matches!(second.list("/", None, 0, Some(start + 39)).await, Err(Error::Compacted { .. })));
+    assert!(matches!(
+        second.list("/", None, 0, Some(start + 39)).await,
+        Err(Error::Compacted { .. })
+    ));
     let mut watch = second.watch("/", start + 40).await.unwrap();
     assert_eq!(watch.recv().await.unwrap().unwrap().len(), 10);
     assert_eq!(first.list("/", None, 0, Some(start + 45)).await.unwrap().entries[0].value, "44");
@@ -171,7 +199,12 @@ async fn skips_history_that_exceeds_size_limit() {
         set(&*first, "/k", &number.to_string().repeat(1 << 20)).await;
     }
     let last = set(&*first, "/k", "last").await;
-    let second = EtcdStore::open(EtcdOptions { history_bytes: options::PAGE_BYTES, ..options(&etcd.urls(), "/p/") }).await.unwrap();
+    let second = EtcdStore::open(EtcdOptions {
+        history_bytes: options::PAGE_BYTES,
+        ..options(&etcd.urls(), "/p/")
+    })
+    .await
+    .unwrap();
     assert_eq!(second.get("/k").await.unwrap().0.unwrap().value, "last");
     assert!(matches!(second.watch("/", last - 1).await, Err(Error::Compacted { .. })));
     let mut watch = second.watch("/", last).await.unwrap();
@@ -189,7 +222,8 @@ async fn replays_history_in_batches() {
     for number in 0..300 {
         set(&*store, "/k", &number.to_string()).await;
     }
-    let (mut active, mut idle) = (store.watch("/k", start).await.unwrap(), store.watch("/k", start).await.unwrap());
+    let (mut active, mut idle) =
+        (store.watch("/k", start).await.unwrap(), store.watch("/k", start).await.unwrap());
     let mut seen = start;
     while seen < start + 300 {
         let batch = active.recv().await.unwrap().unwrap();
@@ -213,7 +247,8 @@ async fn member_failure_loses_no_writes() {
     let stores = [open(&etcd, "/p/").await, open(&etcd, "/p/").await];
     let start = set(&*stores[0], "/count", "0").await;
     let mut watch = stores[1].watch("/count", start).await.unwrap();
-    let mut workers: JoinSet<()> = (0..4).map(|worker| increment(stores[worker % 2].clone(), 100)).collect();
+    let mut workers: JoinSet<()> =
+        (0..4).map(|worker| increment(stores[worker % 2].clone(), 100)).collect();
     let mut seen = 0;
     let mut killed = 0;
     while seen < 400 {
@@ -256,7 +291,11 @@ async fn open_intercepted(etcd: &Etcd) -> (Arc<EtcdStore>, oneshot::Receiver<Int
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, intercepted) = oneshot::channel();
-    tokio::spawn(intercept(listener, etcd.urls()[0].trim_start_matches("http://").to_owned(), Some(sender)));
+    tokio::spawn(intercept(
+        listener,
+        etcd.urls()[0].trim_start_matches("http://").to_owned(),
+        Some(sender),
+    ));
     (EtcdStore::open(options(&[url], "/p/")).await.unwrap(), intercepted)
 }
 
@@ -264,7 +303,11 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|part| part == text.as_bytes())
 }
 
-async fn intercept(listener: TcpListener, member: String, mut sender: Option<oneshot::Sender<Intercepted>>) {
+async fn intercept(
+    listener: TcpListener,
+    member: String,
+    mut sender: Option<oneshot::Sender<Intercepted>>,
+) {
     let (mut requests, mut responses) = (vec![0; 1 << 16], vec![0; 1 << 16]);
     while let Ok((mut client, _)) = listener.accept().await {
         let mut member = TcpStream::connect(&member).await.unwrap();
@@ -280,7 +323,11 @@ async fn intercept(listener: TcpListener, member: String, mut sender: Option<one
             // The next read detects a closed connection.
             let _ = client.write_all(&responses[..response_len]).await;
             if let Some(sender) = sender.take_if(|_| contains(&requests[..request_len], "/lost")) {
-                let _ = sender.send(Intercepted { request: requests[..request_len].to_vec(), client, member });
+                let _ = sender.send(Intercepted {
+                    request: requests[..request_len].to_vec(),
+                    client,
+                    member,
+                });
                 break;
             }
             let _ = member.write_all(&requests[..request_len]).await;
@@ -296,7 +343,10 @@ async fn retried_create_does_not_resurrect_deleted_key() {
     let other = open(&etcd, "/p/").await;
     let (store, intercepted) = open_intercepted(&etcd).await;
     let mut watch = other.watch("/lost", other.revision().await.unwrap()).await.unwrap();
-    let creation = tokio::spawn(async move { store.commit(write(vec![put("/lost", Expect::Absent, "x")])).await });
+    let creation =
+        tokio::spawn(
+            async move { store.commit(write(vec![put("/lost", Expect::Absent, "x")])).await },
+        );
     let Intercepted { request, client, mut member } = intercepted.await.unwrap();
     member.write_all(&request).await.unwrap();
     let created = watch.recv().await.unwrap().unwrap()[0].revision;
@@ -313,9 +363,15 @@ async fn delayed_create_does_not_resurrect_deleted_key() {
     let etcd = Etcd::start(1, None);
     let other = open(&etcd, "/p/").await;
     let (store, intercepted) = open_intercepted(&etcd).await;
-    let hang_up = async { intercepted.await.map(|Intercepted { request, member, .. }| (request, member)).unwrap() };
-    let (created, (request, mut member)) = tokio::join!(store.commit(write(vec![put("/lost", Expect::Absent, "x")])), hang_up);
-    let deleted = other.commit(write(vec![delete("/lost", Expect::Revision(created.unwrap().revision))])).await.unwrap();
+    let hang_up = async {
+        intercepted.await.map(|Intercepted { request, member, .. }| (request, member)).unwrap()
+    };
+    let (created, (request, mut member)) =
+        tokio::join!(store.commit(write(vec![put("/lost", Expect::Absent, "x")])), hang_up);
+    let deleted = other
+        .commit(write(vec![delete("/lost", Expect::Revision(created.unwrap().revision))]))
+        .await
+        .unwrap();
     let mut watch = other.watch("/", deleted.revision).await.unwrap();
     member.write_all(&request).await.unwrap();
     let rejected = async {
@@ -347,19 +403,37 @@ async fn reload_makes_pending_outcomes_unknown() {
 #[ignore = "requires etcd"]
 async fn large_updates_and_deletions_trigger_early_compaction() {
     let etcd = Etcd::start(1, None);
-    let store = EtcdStore::open(EtcdOptions { history_bytes: 4 << 20, ..options(&etcd.urls(), "/p/") }).await.unwrap();
-    let (start, keys) = (store.revision().await.unwrap(), Vec::from_iter((0..=options::COMPACT_BYTES >> 20).map(|key| format!("/{key}"))));
+    let store =
+        EtcdStore::open(EtcdOptions { history_bytes: 4 << 20, ..options(&etcd.urls(), "/p/") })
+            .await
+            .unwrap();
+    let (start, keys) = (
+        store.revision().await.unwrap(),
+        Vec::from_iter((0..=options::COMPACT_BYTES >> 20).map(|key| format!("/{key}"))),
+    );
     for key in &keys {
         set(&*store, key, &"x".repeat(1 << 20)).await;
     }
-    let old_read = proto::RangeRequest { revision: store.shared.layout.etcd_revision(start), ..layout::get(vec![0]) };
-    while store.shared.endpoints.call::<_, RangeResponse>(proto::RANGE, old_read.clone()).await.is_ok() {}
+    let old_read = proto::RangeRequest {
+        revision: store.shared.layout.etcd_revision(start),
+        ..layout::get(vec![0])
+    };
+    while store
+        .shared
+        .endpoints
+        .call::<_, RangeResponse>(proto::RANGE, old_read.clone())
+        .await
+        .is_ok()
+    {}
     let full = store.revision().await.unwrap();
     for key in &keys {
         store.commit(write(vec![delete(key, Expect::Anything)])).await.unwrap();
     }
     store.revision().await.unwrap();
-    assert!(matches!(store.watch("/", full).await, Err(Error::Compacted { .. })), "deleted values must count towards the history limit");
+    assert!(
+        matches!(store.watch("/", full).await, Err(Error::Compacted { .. })),
+        "deleted values must count towards the history limit"
+    );
 }
 
 #[tokio::test]
@@ -370,12 +444,17 @@ async fn reports_outage_and_recovers() {
     let revision = set(&*store, "/k", "1").await;
     let mut watch = store.watch("/k", revision).await.unwrap();
     etcd.kill(0);
-    let (read, write) = tokio::join!(store.get("/k"), store.commit(write(vec![put("/k", Expect::Anything, "2")])));
+    let (read, write) =
+        tokio::join!(store.get("/k"), store.commit(write(vec![put("/k", Expect::Anything, "2")])));
     assert!(matches!(read, Err(Error::Unavailable(_))), "{read:?}");
     assert!(matches!(write, Err(Error::Unavailable(_) | Error::TimedOut(_))), "{write:?}");
     etcd.restart(0);
     // Requests may fail until etcd has started.
-    tokio::time::timeout(Duration::from_secs(60), async { while store.revision().await.is_err() {} }).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(60), async {
+        while store.revision().await.is_err() {}
+    })
+    .await
+    .unwrap();
     let revision = set(&*store, "/k", "3").await;
     loop {
         let batch = watch.recv().await.unwrap().unwrap();
@@ -388,7 +467,14 @@ async fn reports_outage_and_recovers() {
 /// Kills the member, runs a shell script in its data directory, and restarts it.
 fn restart_with_script(etcd: &mut Etcd, script: &str) {
     etcd.kill(0);
-    assert!(std::process::Command::new("sh").args(["-ec", script]).current_dir(etcd.directory()).status().unwrap().success());
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(etcd.directory())
+            .status()
+            .unwrap()
+            .success()
+    );
     etcd.restart(0);
 }
 
@@ -411,7 +497,15 @@ async fn reloads_after_restore_with_reused_revisions() {
         set(&*other, "/b", "x").await;
     };
     // Joining blocks this thread, which pauses `store`.
-    std::thread::spawn(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(reuse_revisions)).join().unwrap();
+    std::thread::spawn(|| {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap()
+            .block_on(reuse_revisions)
+    })
+    .join()
+    .unwrap();
     assert!(matches!(watch.recv().await, Some(Err(Error::Compacted { .. }))));
     assert_eq!(conformance::keys(&*store, "/", None).await.unwrap(), ["/a", "/b"]);
 }
@@ -423,19 +517,28 @@ async fn stops_serving_when_store_is_replaced() {
         let mut etcd = Etcd::start(1, None);
         let store = open(&etcd, "/p/").await;
         let mut watch = store.watch("/", set(&*store, "/lost", "x").await).await.unwrap();
-        let create = async || store.commit(write(vec![put("/a", Expect::Absent, "x")])).await.unwrap_err();
+        let create =
+            async || store.commit(write(vec![put("/a", Expect::Absent, "x")])).await.unwrap_err();
         if is_wiped {
             restart_with_script(&mut etcd, "rm -r m0");
         } else {
-            let keys = [store.shared.format.key.to_vec(), store.shared.layout.newest(), store.shared.layout.object("/lost")];
-            let request = TxnRequest { success: keys.map(layout::delete).into(), ..TxnRequest::default() };
+            let keys = [
+                store.shared.format.key.to_vec(),
+                store.shared.layout.newest(),
+                store.shared.layout.object("/lost"),
+            ];
+            let request =
+                TxnRequest { success: keys.map(layout::delete).into(), ..TxnRequest::default() };
             let _: TxnResponse = store.shared.endpoints.call(proto::TXN, request).await.unwrap();
         }
         create().await;
         let new = open(&etcd, "/p/").await;
         assert!(watch.recv().await.is_none_or(|batch| batch.is_err()));
         let errors = [store.get("/lost").await.unwrap_err(), create().await];
-        assert!(errors.iter().all(|error| error.to_string().contains("restart this server")), "{errors:?}");
+        assert!(
+            errors.iter().all(|error| error.to_string().contains("restart this server")),
+            "{errors:?}"
+        );
         assert_eq!(conformance::keys(&*new, "/", None).await.unwrap(), [""; 0]);
     }
 }
@@ -448,14 +551,27 @@ async fn does_not_retry_cancelled_write() {
     etcd.kill(0);
     tokio::select! {
         biased;
-        outcome = store.commit(write(vec![put("/late", Expect::Absent, "x")])) => panic!("{outcome:?}"),
+        outcome = store.commit(
+            write(vec![put("/late", Expect::Absent, "x")])
+        ) => panic!("{outcome:?}"),
         () = std::future::ready(()) => {}
     }
     // By the end of this read the write has failed once.
-    assert!(store.shared.endpoints.call::<_, RangeResponse>(proto::RANGE, layout::get(vec![0])).await.is_err());
+    assert!(
+        store
+            .shared
+            .endpoints
+            .call::<_, RangeResponse>(proto::RANGE, layout::get(vec![0]))
+            .await
+            .is_err()
+    );
     tokio::task::yield_now().await;
     etcd.restart(0);
-    let _all = store.write_permits.acquire_many(u32::try_from(MAX_CONCURRENT_WRITES).unwrap()).await.unwrap();
+    let _all = store
+        .write_permits
+        .acquire_many(u32::try_from(MAX_CONCURRENT_WRITES).unwrap())
+        .await
+        .unwrap();
     assert_eq!(store.get("/late").await.unwrap().0, None);
 }
 
@@ -464,17 +580,30 @@ async fn does_not_retry_cancelled_write() {
 async fn reports_open_and_size_errors() {
     let unreachable = EtcdOptions::new(vec!["http://127.0.0.1:1".into()], "test".into());
     match EtcdStore::open(unreachable).await.map(drop) {
-        Err(Error::Unavailable(message)) => assert!(message.contains("127.0.0.1:1") && message.contains("refused") && !message.contains('\n'), "{message}"),
+        Err(Error::Unavailable(message)) => assert!(
+            message.contains("127.0.0.1:1")
+                && message.contains("refused")
+                && !message.contains('\n'),
+            "{message}"
+        ),
         other => panic!("{other:?}"),
     }
     let etcd = Etcd::start(1, None);
     let error = EtcdStore::open(options(&etcd.urls(), "/p")).await.map(drop).unwrap_err();
     assert!(error.to_string().contains("must end with a slash"), "{error}");
-    let error = EtcdStore::open(EtcdOptions { create_if_missing: false, ..options(&etcd.urls(), "/p/") }).await.map(drop).unwrap_err();
+    let error =
+        EtcdStore::open(EtcdOptions { create_if_missing: false, ..options(&etcd.urls(), "/p/") })
+            .await
+            .map(drop)
+            .unwrap_err();
     assert!(error.to_string().contains("no store found under /p/"), "{error}");
     let store = open(&etcd, "/p/").await;
     // etcd limits requests to 1.5 MiB.
-    let ops = vec![Op::Put { key: "/large".into(), expect: Expect::Absent, value: Bytes::from(vec![b'x'; 2 << 20]) }];
+    let ops = vec![Op::Put {
+        key: "/large".into(),
+        expect: Expect::Absent,
+        value: Bytes::from(vec![b'x'; 2 << 20]),
+    }];
     assert!(matches!(store.commit(write(ops)).await, Err(Error::TooLarge(_))));
 }
 
@@ -491,5 +620,8 @@ async fn starts_above_first_revision() {
     assert_eq!(revision, start + 1);
     let reopened = open(&etcd, "/p/").await;
     assert_eq!(reopened.get("/k").await.unwrap().0.unwrap().mod_revision, revision);
-    assert_eq!(reopened.watch("/", start).await.unwrap().recv().await.unwrap().unwrap()[0].revision, revision);
+    assert_eq!(
+        reopened.watch("/", start).await.unwrap().recv().await.unwrap().unwrap()[0].revision,
+        revision
+    );
 }

@@ -4,22 +4,29 @@
 //! earlier attempt was applied. The conditions of a create hold again once the key is deleted, so
 //! an attempt that may still be in flight is fenced off before the retry.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
-use super::endpoints::{CallError, Backoff};
-use super::layout::{delete, get, not_after, put, unchanged};
-use super::options::{READ_DEADLINE, WRITE_DEADLINE};
-use super::proto::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse};
-use super::read_index::fetch_latest_revision;
-use super::shared::{TrackedTransaction, SharedState};
-use crate::error::Error;
-use crate::model::{Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys};
+use super::{
+    endpoints::{Backoff, CallError},
+    layout::{delete, get, not_after, put, unchanged},
+    options::{READ_DEADLINE, WRITE_DEADLINE},
+    proto::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse},
+    read_index::fetch_latest_revision,
+    shared::{SharedState, TrackedTransaction},
+};
+use crate::{
+    error::Error,
+    model::{Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys},
+};
 
 /// State of the keys of a transaction.
 type KeyStates = BTreeMap<Arc<str>, Option<Entry>>;
@@ -78,7 +85,13 @@ impl Writer {
         let start = Instant::now();
         let mut snapshot = {
             let memory = shared.memory.read();
-            Snapshot { states: ops.iter().map(|op| (op.key().clone(), memory.entry(op.key()).cloned())).collect(), newest: memory.newest() }
+            Snapshot {
+                states: ops
+                    .iter()
+                    .map(|op| (op.key().clone(), memory.entry(op.key()).cloned()))
+                    .collect(),
+                newest: memory.newest(),
+            }
         };
         // The cache may be stale, so confirm a conflict or no-op with etcd.
         let mut is_fresh = false;
@@ -86,24 +99,38 @@ impl Writer {
             match (decide(ops, &snapshot.states), is_fresh) {
                 (Decision::Write, _) => {
                     let number = self.next.fetch_add(1, Ordering::Relaxed);
-                    let tracked = shared.tracker.track(Bytes::from(format!("{} {number}", self.instance)));
+                    let tracked =
+                        shared.tracker.track(Bytes::from(format!("{} {number}", self.instance)));
                     match write(shared, ops, &snapshot, &tracked, start, caller).await? {
                         Ok(revision) => return Ok(Committed { revision }),
                         Err(fresh) => (snapshot, is_fresh) = (fresh, true),
                     }
                     if start.elapsed() >= WRITE_DEADLINE {
-                        return Err(Error::Unavailable("timed out retrying a transaction because of concurrent writes to its keys".into()));
+                        return Err(Error::Unavailable(
+                            "timed out retrying a transaction because of concurrent writes to \
+                             its keys"
+                                .into(),
+                        ));
                     }
                 }
                 (Decision::Conflict(key), true) => {
                     let actual = snapshot.states.remove(&key).flatten();
                     return Err(Error::Conflict { key, actual });
                 }
-                (Decision::NoOp(key_revision), true) => return Ok(Committed { revision: key_revision.unwrap_or(snapshot.newest) }),
+                (Decision::NoOp(key_revision), true) => {
+                    return Ok(Committed { revision: key_revision.unwrap_or(snapshot.newest) });
+                }
                 (_, false) => {
-                    let request = TxnRequest { success: snapshot_reads(shared, ops), ..TxnRequest::default() };
-                    let response: Option<TxnResponse> = shared.endpoints.read(proto::TXN, request, READ_DEADLINE).await?;
-                    (snapshot, is_fresh) = (parse_snapshot(shared, ops, &response.unwrap_or_default().responses)?, true);
+                    let request = TxnRequest {
+                        success: snapshot_reads(shared, ops),
+                        ..TxnRequest::default()
+                    };
+                    let response: Option<TxnResponse> =
+                        shared.endpoints.read(proto::TXN, request, READ_DEADLINE).await?;
+                    (snapshot, is_fresh) = (
+                        parse_snapshot(shared, ops, &response.unwrap_or_default().responses)?,
+                        true,
+                    );
                 }
             }
         }
@@ -112,27 +139,50 @@ impl Writer {
 
 /// Builds reads for every key, followed by the `newest` and format keys.
 fn snapshot_reads(shared: &SharedState, ops: &[Op]) -> Vec<RequestOp> {
-    let keys = ops.iter().map(|op| shared.layout.object(op.key())).chain([shared.layout.newest(), shared.format.key.to_vec()]);
+    let keys = ops
+        .iter()
+        .map(|op| shared.layout.object(op.key()))
+        .chain([shared.layout.newest(), shared.format.key.to_vec()]);
     keys.map(|key| Request::Range(get(key)).into()).collect()
 }
 
-fn parse_snapshot(shared: &SharedState, ops: &[Op], responses: &[ResponseOp]) -> Result<Snapshot, Error> {
-    let pair = |response: &ResponseOp| response.range.as_ref().and_then(|range| range.kvs.first().cloned());
-    let Some((values, [newest, format])) = responses.split_at_checked(ops.len()) else {
-        return Err(Error::Backend("etcd returned an unexpected number of results for a transaction".into()));
+fn parse_snapshot(
+    shared: &SharedState,
+    ops: &[Op],
+    responses: &[ResponseOp],
+) -> Result<Snapshot, Error> {
+    let pair = |response: &ResponseOp| {
+        response.range.as_ref().and_then(|range| range.kvs.first().cloned())
     };
-    let newest = pair(newest).filter(|_| pair(format).as_ref() == Some(&shared.format)).ok_or_else(|| shared.store_missing_error())?;
+    let Some((values, [newest, format])) = responses.split_at_checked(ops.len()) else {
+        return Err(Error::Backend(
+            "etcd returned an unexpected number of results for a transaction".into(),
+        ));
+    };
+    let newest = pair(newest)
+        .filter(|_| pair(format).as_ref() == Some(&shared.format))
+        .ok_or_else(|| shared.store_missing_error())?;
     let states = ops
         .iter()
         .zip(values)
-        .map(|(op, response)| (op.key().clone(), pair(response).map(|pair| shared.layout.entry_with_key(op.key().clone(), &pair))))
+        .map(|(op, response)| {
+            (
+                op.key().clone(),
+                pair(response).map(|pair| shared.layout.entry_with_key(op.key().clone(), &pair)),
+            )
+        })
         .collect();
     Ok(Snapshot { states, newest: shared.layout.revision(newest.mod_revision) })
 }
 
 /// Returns the revision at which an attempt with an unknown outcome was applied, if it was.
-async fn applied_revision(shared: &SharedState, tracked: &TrackedTransaction<'_>) -> Result<Option<Revision>, Error> {
-    let current = async { shared.wait_for_revision(fetch_latest_revision(shared).await?, WRITE_DEADLINE).await };
+async fn applied_revision(
+    shared: &SharedState,
+    tracked: &TrackedTransaction<'_>,
+) -> Result<Option<Revision>, Error> {
+    let current = async {
+        shared.wait_for_revision(fetch_latest_revision(shared).await?, WRITE_DEADLINE).await
+    };
     current.await.map_err(|error| Error::TimedOut(error.to_string()))?;
     tracked.revision()
 }
@@ -140,11 +190,19 @@ async fn applied_revision(shared: &SharedState, tracked: &TrackedTransaction<'_>
 /// Writes the fence key, which invalidates all creates sent earlier. Returns its etcd revision.
 async fn raise_fence(shared: &SharedState, tracked: &TrackedTransaction<'_>) -> Result<i64, Error> {
     let layout = &shared.layout;
-    let success = vec![put(layout.fence(), Bytes::new()), put(layout.newest(), [&tracked.id[..], b" fence"].concat().into())];
+    let success = vec![
+        put(layout.fence(), Bytes::new()),
+        put(layout.newest(), [&tracked.id[..], b" fence"].concat().into()),
+    ];
     let request = TxnRequest { compare: vec![store_exists(shared)], success, failure: Vec::new() };
-    let response: Result<Option<TxnResponse>, Error> = shared.endpoints.read(proto::TXN, request, WRITE_DEADLINE).await;
-    let raised = response.and_then(|response| response.filter(|response| response.succeeded).ok_or_else(|| shared.store_missing_error()));
-    raised.map(|response| proto::revision(response.header.as_ref())).map_err(|error| Error::TimedOut(error.to_string()))
+    let response: Result<Option<TxnResponse>, Error> =
+        shared.endpoints.read(proto::TXN, request, WRITE_DEADLINE).await;
+    let raised = response.and_then(|response| {
+        response.filter(|response| response.succeeded).ok_or_else(|| shared.store_missing_error())
+    });
+    raised
+        .map(|response| proto::revision(response.header.as_ref()))
+        .map_err(|error| Error::TimedOut(error.to_string()))
 }
 
 /// The condition that the store still exists. Without it, a create would succeed in a wiped etcd
@@ -164,7 +222,12 @@ async fn write(
     caller: &oneshot::Sender<()>,
 ) -> Result<Result<Revision, Snapshot>, Error> {
     let layout = &shared.layout;
-    let expected_revision = |op: &Op| states.get(op.key()).and_then(Option::as_ref).map_or(0, |entry| layout.etcd_revision(entry.mod_revision));
+    let expected_revision = |op: &Op| {
+        states
+            .get(op.key())
+            .and_then(Option::as_ref)
+            .map_or(0, |entry| layout.etcd_revision(entry.mod_revision))
+    };
     let mut success: Vec<RequestOp> = ops
         .iter()
         .filter_map(|op| match op {
@@ -174,9 +237,14 @@ async fn write(
         })
         .collect();
     success.push(put(layout.newest(), tracked.id.clone()));
-    let compare = ops.iter().map(|op| unchanged(layout.object(op.key()), expected_revision(op))).chain([store_exists(shared)]).collect();
+    let compare = ops
+        .iter()
+        .map(|op| unchanged(layout.object(op.key()), expected_revision(op)))
+        .chain([store_exists(shared)])
+        .collect();
     let request = TxnRequest { compare, success, failure: snapshot_reads(shared, ops) };
-    let only_creates = ops.iter().all(|op| expected_revision(op) == 0 || matches!(op, Op::Check { .. }));
+    let only_creates =
+        ops.iter().all(|op| expected_revision(op) == 0 || matches!(op, Op::Check { .. }));
     let mut sent_after = layout.etcd_revision(*newest);
     let mut backoff = Backoff::new();
     let (mut attempts, mut unknown) = (0, false);
@@ -189,7 +257,9 @@ async fn write(
         let mut request = request.clone();
         request.compare.extend(only_creates.then(|| not_after(layout.fence(), sent_after)));
         let reason = match shared.endpoints.call::<_, TxnResponse>(proto::TXN, request).await {
-            Ok(response) if response.succeeded => return Ok(Ok(layout.revision(proto::revision(response.header.as_ref())))),
+            Ok(response) if response.succeeded => {
+                return Ok(Ok(layout.revision(proto::revision(response.header.as_ref()))));
+            }
             Ok(response) => {
                 let fresh = parse_snapshot(shared, ops, &response.responses)?;
                 // An earlier attempt of this transaction may have changed the keys.
@@ -199,7 +269,11 @@ async fn write(
                 return Ok(Err(fresh));
             }
             Err(CallError::Rejected(error)) => return Err(error),
-            Err(CallError::Compacted) => return Err(Error::Backend("etcd rejected a transaction with a compacted revision error".into())),
+            Err(CallError::Compacted) => {
+                return Err(Error::Backend(
+                    "etcd rejected a transaction with a compacted revision error".into(),
+                ));
+            }
             Err(CallError::NotSent(reason)) => reason,
             Err(CallError::Unknown(reason)) => {
                 unknown = true;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::error::Error;
-use crate::model::{Change, Expect, Op, Revision, Transaction};
-use crate::store::Store;
-use crate::watch::Watch;
+use crate::{
+    error::Error,
+    model::{Change, Expect, Op, Revision, Transaction},
+    store::Store,
+    watch::Watch,
+};
 
 /// The location of a store under test.
 #[async_trait::async_trait]
@@ -36,7 +38,11 @@ pub(crate) async fn set(store: &dyn Store, key: &str, value: &str) -> Revision {
     store.commit(write(ops)).await.unwrap().revision
 }
 
-pub(crate) async fn keys(store: &dyn Store, prefix: &str, revision: Option<Revision>) -> Result<Vec<String>, Error> {
+pub(crate) async fn keys(
+    store: &dyn Store,
+    prefix: &str,
+    revision: Option<Revision>,
+) -> Result<Vec<String>, Error> {
     let page = store.list(prefix, None, 0, revision).await?;
     Ok(page.entries.iter().map(|e| e.key.to_string()).collect())
 }
@@ -47,7 +53,9 @@ pub(crate) async fn next_batch(watch: &mut Watch) -> Vec<(String, Revision, bool
     batch.iter().map(row).collect()
 }
 
-pub(crate) fn expect_compacted<T: std::fmt::Debug>(outcome: Result<T, Error>) -> (Revision, Revision) {
+pub(crate) fn expect_compacted<T: std::fmt::Debug>(
+    outcome: Result<T, Error>,
+) -> (Revision, Revision) {
     match outcome {
         Err(Error::Compacted { requested, oldest }) => (requested, oldest),
         other => panic!("expected Compacted, got {other:?}"),
@@ -84,7 +92,10 @@ async fn usage_tracks_current_entries(backend: &impl TestBackend) {
     }
     assert_eq!(usage(&*store).await, (3 * one + 3, [2 * one + 3, one]));
     assert_eq!(["a/1", "a/2", "a/3"].map(|key| store.size(key)), [4, 1, 0]);
-    store.commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)])).await.unwrap();
+    store
+        .commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)]))
+        .await
+        .unwrap();
     assert_eq!(usage(&*store).await, (one, [one, 0]));
     drop(store);
     let store = backend.open().await;
@@ -99,7 +110,8 @@ async fn checks_preconditions(backend: &impl TestBackend) {
     // deleted at 4.
     //
     // (name, operations, committed revision or conflicting key, store revision afterwards)
-    type Row = (&'static str, fn(Expect, Expect) -> Vec<Op>, Result<Revision, &'static str>, Revision);
+    type Row =
+        (&'static str, fn(Expect, Expect) -> Vec<Op>, Result<Revision, &'static str>, Revision);
     let rows: Vec<Row> = vec![
         ("create", |_, _| vec![put("b", Absent, "x")], Ok(5), 5),
         ("create existing", |_, _| vec![put("a", Absent, "x")], Err("a"), 4),
@@ -110,7 +122,12 @@ async fn checks_preconditions(backend: &impl TestBackend) {
         ("update deleted", |_, at_3| vec![put("gone", at_3, "x")], Err("gone"), 4),
         ("matching value", |_, _| vec![put("a", Expect::Value("1".into()), "x")], Ok(5), 5),
         ("mismatched value", |_, _| vec![put("a", Expect::Value("2".into()), "x")], Err("a"), 4),
-        ("value of a deleted key", |_, _| vec![put("gone", Expect::Value("".into()), "x")], Err("gone"), 4),
+        (
+            "value of a deleted key",
+            |_, _| vec![put("gone", Expect::Value("".into()), "x")],
+            Err("gone"),
+            4,
+        ),
         ("overwrite", |_, _| vec![put("a", Anything, "x")], Ok(5), 5),
         ("same bytes", |at_2, _| vec![put("a", at_2, "1")], Ok(2), 4),
         ("same bytes, stale", |_, at_3| vec![put("a", at_3, "1")], Err("a"), 4),
@@ -121,7 +138,12 @@ async fn checks_preconditions(backend: &impl TestBackend) {
         ("nothing", |_, _| vec![], Ok(4), 4),
         ("all or nothing", |_, _| vec![put("b", Absent, "x"), put("a", Absent, "x")], Err("a"), 4),
         ("two at one revision", |at_2, _| vec![put("b", Absent, "x"), delete("a", at_2)], Ok(5), 5),
-        ("unchanged put together with a change", |at_2, _| vec![put("b", Absent, "x"), put("a", at_2, "1")], Ok(5), 5),
+        (
+            "unchanged put together with a change",
+            |at_2, _| vec![put("b", Absent, "x"), put("a", at_2, "1")],
+            Ok(5),
+            5,
+        ),
     ];
     for (name, ops, expected, revision) in rows {
         for is_relaxed in [false, true] {
@@ -143,7 +165,8 @@ async fn checks_preconditions(backend: &impl TestBackend) {
             assert_eq!(outcome, expected.map_err(str::to_owned), "{name}");
             assert_eq!(store.revision().await.unwrap() - before, revision, "{name}");
             let b_exists = keys(&*store, "b", None).await.unwrap() == ["b"];
-            let b_written = expected.is_ok() && ops.iter().any(|op| matches!(op, Op::Put { key, .. } if &**key == "b"));
+            let b_written = expected.is_ok()
+                && ops.iter().any(|op| matches!(op, Op::Put { key, .. } if &**key == "b"));
             assert_eq!(b_exists, b_written, "{name}");
         }
     }
@@ -152,12 +175,19 @@ async fn checks_preconditions(backend: &impl TestBackend) {
 async fn check_op_writes_nothing(backend: &impl TestBackend) {
     let store = backend.fresh().open().await;
     let seen = set(&*store, "a", "1").await;
-    let guarded = |key| write(vec![put(key, Expect::Absent, "1"), Op::Check { key: "a".into(), expect: Expect::Revision(seen) }]);
+    let guarded = |key| {
+        write(vec![
+            put(key, Expect::Absent, "1"),
+            Op::Check { key: "a".into(), expect: Expect::Revision(seen) },
+        ])
+    };
     let mut watch = store.watch("", seen).await.unwrap();
     let revision = store.commit(guarded("b")).await.unwrap().revision;
     assert_eq!(next_batch(&mut watch).await, [("b".to_owned(), revision, true)]);
     set(&*store, "a", "2").await;
-    assert!(matches!(store.commit(guarded("c")).await, Err(Error::Conflict { key, .. }) if &*key == "a"));
+    assert!(
+        matches!(store.commit(guarded("c")).await, Err(Error::Conflict { key, .. }) if &*key == "a")
+    );
     assert_eq!(keys(&*store, "", None).await.unwrap(), ["a", "b"]);
 }
 
@@ -181,7 +211,11 @@ async fn paginates_at_one_revision(backend: &impl TestBackend) {
     assert_eq!(first.next.as_deref(), Some("p/3"));
     // Between the pages, delete the next key, add one and update one.
     store
-        .commit(write(vec![delete("p/3", Expect::Anything), put("p/35", Expect::Absent, "new"), put("p/4", Expect::Anything, "changed")]))
+        .commit(write(vec![
+            delete("p/3", Expect::Anything),
+            put("p/35", Expect::Absent, "new"),
+            put("p/4", Expect::Anything, "changed"),
+        ]))
         .await
         .unwrap();
     let second = store.list("p/", first.next.as_deref(), 2, Some(first.revision)).await.unwrap();
@@ -193,8 +227,14 @@ async fn paginates_at_one_revision(backend: &impl TestBackend) {
     // A start key before the prefix returns everything, and one after it returns nothing.
     let from = async |start| store.list("p/", Some(start), 0, None).await.unwrap().entries.len();
     assert_eq!((from("a").await, from("z").await), (4, 0));
-    assert_eq!(expect_compacted(keys(&*store, "", Some(initial - 1)).await), (initial - 1, initial));
-    assert_eq!(expect_compacted(keys(&*store, "", Some(initial + 8)).await), (initial + 8, initial));
+    assert_eq!(
+        expect_compacted(keys(&*store, "", Some(initial - 1)).await),
+        (initial - 1, initial)
+    );
+    assert_eq!(
+        expect_compacted(keys(&*store, "", Some(initial + 8)).await),
+        (initial + 8, initial)
+    );
 }
 
 async fn watch_replays_then_streams(backend: &impl TestBackend) {
@@ -206,7 +246,10 @@ async fn watch_replays_then_streams(backend: &impl TestBackend) {
     let mut watch = store.watch("a/", before + 2).await.unwrap();
     assert_eq!(next_batch(&mut watch).await, [("a/1".to_owned(), before + 4, true)]);
     set(&*store, "b/1", "y").await;
-    store.commit(write(vec![delete("a/1", Expect::Anything), put("a/2", Expect::Absent, "x")])).await.unwrap();
+    store
+        .commit(write(vec![delete("a/1", Expect::Anything), put("a/2", Expect::Absent, "x")]))
+        .await
+        .unwrap();
     let batch = watch.recv().await.unwrap().unwrap();
     assert_eq!(batch.len(), 2);
     assert_eq!((&*batch[0].key, batch[0].revision), ("a/1", before + 6));
@@ -218,16 +261,21 @@ async fn watch_replays_then_streams(backend: &impl TestBackend) {
 }
 
 pub(crate) async fn replays_large_history_in_batches(store: &dyn Store) {
-    let (initial, large) = (store.revision().await.unwrap(), "x".repeat(crate::watch::BYTES_PER_READ));
+    let (initial, large) =
+        (store.revision().await.unwrap(), "x".repeat(crate::watch::BYTES_PER_READ));
     for name in ["a", "b", "c"] {
-        let ops = (0..2).map(|half| put(&format!("{name}{half}"), Expect::Absent, &large)).collect();
+        let ops =
+            (0..2).map(|half| put(&format!("{name}{half}"), Expect::Absent, &large)).collect();
         store.commit(write(ops)).await.unwrap();
     }
     // With etcd, a read ensures that the writes have reached the cached history.
     store.revision().await.unwrap();
     let mut watch = store.watch("", initial).await.unwrap();
     for (name, revision) in ["a", "b", "c"].into_iter().zip(initial + 1..) {
-        assert_eq!(next_batch(&mut watch).await, [0, 1].map(|half| (format!("{name}{half}"), revision, true)));
+        assert_eq!(
+            next_batch(&mut watch).await,
+            [0, 1].map(|half| (format!("{name}{half}"), revision, true))
+        );
     }
 }
 
@@ -247,11 +295,17 @@ async fn compaction_discards_older_revisions(backend: &impl TestBackend) {
             store = backend.open().await;
         }
         assert_eq!(store.revision().await.unwrap(), before + 6);
-        assert_eq!(expect_compacted(keys(&*store, "", Some(before + 3)).await), (before + 3, before + 4));
+        assert_eq!(
+            expect_compacted(keys(&*store, "", Some(before + 3)).await),
+            (before + 3, before + 4)
+        );
         assert_eq!(expect_compacted(store.watch("", before + 3).await), (before + 3, before + 4));
         assert_eq!(keys(&*store, "", Some(before + 5)).await.unwrap(), ["a", "b"]);
         let mut watch = store.watch("", before + 4).await.unwrap();
-        assert_eq!(next_batch(&mut watch).await, [("b".to_owned(), before + 5, true), ("b".to_owned(), before + 6, false)]);
+        assert_eq!(
+            next_batch(&mut watch).await,
+            [("b".to_owned(), before + 5, true), ("b".to_owned(), before + 6, false)]
+        );
     }
     // A future revision compacts the entire history.
     store.compact(before + 1000).await.unwrap();

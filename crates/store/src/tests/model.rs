@@ -1,17 +1,18 @@
 //! A property test: after any sequence of transactions, compactions and reopens, the store matches
 //! a model that keeps every state.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::error::Error;
-use crate::model::{Change, Entry, Expect, Op, Revision, Transaction};
-use crate::store::Store;
-use crate::tests::conformance::TestBackend;
-use crate::watch::Watch;
+use crate::{
+    error::Error,
+    model::{Change, Entry, Expect, Op, Revision, Transaction},
+    store::Store,
+    tests::conformance::TestBackend,
+    watch::Watch,
+};
 
 const KEYS: [&str; 6] = ["a", "a/1", "a/2", "b/1", "b/2", "c"];
 const PREFIXES: [&str; 4] = ["", "a", "a/", "b/"];
@@ -144,11 +145,22 @@ async fn compare(store: &dyn Store, model: &Model) {
                 continue;
             }
             let state = model.states[&read_revision].iter();
-            let expected: Vec<Entry> = state.filter(|(key, _)| key.starts_with(prefix)).map(|(_, entry)| entry.clone()).collect();
+            let expected: Vec<Entry> = state
+                .filter(|(key, _)| key.starts_with(prefix))
+                .map(|(_, entry)| entry.clone())
+                .collect();
             assert_eq!(listed.unwrap().entries, expected, "list {prefix} at {read_revision}");
-            assert_eq!(list_paged(store, prefix, read_revision).await, expected, "pages {prefix} at {read_revision}");
-            let expected: Vec<Change> =
-                model.changes.iter().filter(|change| change.revision > read_revision && change.key.starts_with(prefix)).cloned().collect();
+            assert_eq!(
+                list_paged(store, prefix, read_revision).await,
+                expected,
+                "pages {prefix} at {read_revision}"
+            );
+            let expected: Vec<Change> = model
+                .changes
+                .iter()
+                .filter(|change| change.revision > read_revision && change.key.starts_with(prefix))
+                .cloned()
+                .collect();
             let mut replay = Vec::new();
             drain(&mut watched.unwrap(), &mut replay);
             assert_eq!(replay, expected, "watch {prefix} after {read_revision}");
@@ -194,7 +206,12 @@ fn shift_revisions(first: Revision, op: Op) -> Op {
 pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<Step>) {
     let mut store = backend.open().await;
     let first = store.revision().await.unwrap();
-    let mut model = Model { states: BTreeMap::from([(first, State::new())]), changes: Vec::new(), compacted: first, first };
+    let mut model = Model {
+        states: BTreeMap::from([(first, State::new())]),
+        changes: Vec::new(),
+        compacted: first,
+        first,
+    };
     let mut watch = store.watch("", first).await.unwrap();
     let mut seen = Vec::new();
     for step in steps {

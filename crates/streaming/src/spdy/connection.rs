@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     Socket,
-    limits::{MAX_SPDY_STREAMS, READ_BYTES, STALLED_INPUT_PERIOD, STREAM_QUEUE_CAPACITY, WRITE_QUEUE_CAPACITY},
+    limits::{
+        MAX_SPDY_STREAMS, READ_BYTES, STALLED_INPUT_PERIOD, STREAM_QUEUE_CAPACITY,
+        WRITE_QUEUE_CAPACITY,
+    },
     stream::{self, Connection, Incoming, Outgoing, WriteCommand},
 };
 
@@ -42,16 +45,28 @@ pub struct SpdyStream {
 pub fn serve(socket: impl Socket) -> (Connection, mpsc::Receiver<SpdyStream>) {
     let (wire, writes) = stream::write_channel();
     let (opened, streams) = mpsc::channel(STREAM_QUEUE_CAPACITY);
-    let peer = Peer { wire: wire.clone(), opened: Some(opened), last_stream_id: 0, streams: BTreeMap::new() };
+    let peer = Peer {
+        wire: wire.clone(),
+        opened: Some(opened),
+        last_stream_id: 0,
+        streams: BTreeMap::new(),
+    };
     (start(socket, peer, wire, writes), streams)
 }
 
 /// Starts a client connection and opens one stream per header block, in order.
-pub async fn connect(socket: impl Socket, stream_headers: Vec<Headers>) -> (Connection, Vec<SpdyStream>) {
+pub async fn connect(
+    socket: impl Socket,
+    stream_headers: Vec<Headers>,
+) -> (Connection, Vec<SpdyStream>) {
     let (wire, writes) = stream::write_channel();
-    let mut peer = Peer { wire: wire.clone(), opened: None, last_stream_id: 0, streams: BTreeMap::new() };
-    let (ids, streams): (Vec<u32>, Vec<SpdyStream>) =
-        (1..).step_by(2).zip(stream_headers).map(|(id, headers)| (id, peer.add(id, headers, false))).unzip();
+    let mut peer =
+        Peer { wire: wire.clone(), opened: None, last_stream_id: 0, streams: BTreeMap::new() };
+    let (ids, streams): (Vec<u32>, Vec<SpdyStream>) = (1..)
+        .step_by(2)
+        .zip(stream_headers)
+        .map(|(id, headers)| (id, peer.add(id, headers, false)))
+        .unzip();
     let connection = start(socket, peer, wire.clone(), writes);
     for (id, stream) in ids.into_iter().zip(&streams) {
         // The reader detects a closed connection.
@@ -60,7 +75,12 @@ pub async fn connect(socket: impl Socket, stream_headers: Vec<Headers>) -> (Conn
     (connection, streams)
 }
 
-fn start(socket: impl Socket, peer: Peer, wire: mpsc::Sender<WriteCommand>, writes: mpsc::Receiver<WriteCommand>) -> Connection {
+fn start(
+    socket: impl Socket,
+    peer: Peer,
+    wire: mpsc::Sender<WriteCommand>,
+    writes: mpsc::Receiver<WriteCommand>,
+) -> Connection {
     let (read, write) = tokio::io::split(socket);
     let (closed_by_reader, closed) = watch::channel(false);
     let closed_by_writer = closed_by_reader.clone();
@@ -111,7 +131,9 @@ impl Peer {
                     match socket.read_buf(decoder.buffer()).await {
                         Ok(0) => return,
                         Ok(_) => {}
-                        Err(error) => return tracing::debug!(%error, "failed to read from the SPDY peer"),
+                        Err(error) => {
+                            return tracing::debug!(%error, "failed to read from the SPDY peer");
+                        }
                     }
                 }
                 // The compression state is now invalid, so no later frame can be decoded.
@@ -157,14 +179,22 @@ impl Peer {
             Frame::Ping(id) => {
                 let _ = self.wire.send(WriteCommand::PingReply(id)).await;
             }
-            Frame::SynReply { .. } | Frame::Headers { .. } | Frame::Settings(_) | Frame::GoAway { .. } | Frame::WindowUpdate { .. } => {}
+            Frame::SynReply { .. }
+            | Frame::Headers { .. }
+            | Frame::Settings(_)
+            | Frame::GoAway { .. }
+            | Frame::WindowUpdate { .. } => {}
         }
     }
 
     async fn open(&mut self, stream: u32, headers: Headers, last: bool) {
         self.streams.retain(|_, open| !open.is_finished());
         let full = self.streams.len() >= MAX_SPDY_STREAMS;
-        let Some(opened) = self.opened.clone().filter(|_| !stream.is_multiple_of(2) && stream > self.last_stream_id && !full) else {
+        let Some(opened) = self
+            .opened
+            .clone()
+            .filter(|_| !stream.is_multiple_of(2) && stream > self.last_stream_id && !full)
+        else {
             let _ = self.wire.send(WriteCommand::Reject(stream)).await;
             return;
         };
@@ -179,11 +209,19 @@ impl Peer {
         let (sender, incoming) = stream::incoming_channel();
         let (reset, was_reset) = oneshot::channel();
         self.streams.insert(id, StreamState { incoming: (!last).then_some(sender), reset });
-        SpdyStream { headers, incoming, outgoing: Outgoing::new(id, self.wire.clone()), reset: was_reset }
+        SpdyStream {
+            headers,
+            incoming,
+            outgoing: Outgoing::new(id, self.wire.clone()),
+            reset: was_reset,
+        }
     }
 }
 
-async fn write_all(mut socket: impl AsyncWrite + Unpin, mut writes: mpsc::Receiver<WriteCommand>) -> std::io::Result<()> {
+async fn write_all(
+    mut socket: impl AsyncWrite + Unpin,
+    mut writes: mpsc::Receiver<WriteCommand>,
+) -> std::io::Result<()> {
     let mut encoder = Encoder::default();
     let mut buffer = BytesMut::new();
     let mut queued = Vec::with_capacity(WRITE_QUEUE_CAPACITY);
@@ -193,8 +231,12 @@ async fn write_all(mut socket: impl AsyncWrite + Unpin, mut writes: mpsc::Receiv
         }
         for write in queued.drain(..) {
             let frame = match write {
-                WriteCommand::Open(stream, headers) => Frame::SynStream { stream, headers, last: false },
-                WriteCommand::Accept(stream) => Frame::SynReply { stream, headers: Headers::default(), last: false },
+                WriteCommand::Open(stream, headers) => {
+                    Frame::SynStream { stream, headers, last: false }
+                }
+                WriteCommand::Accept(stream) => {
+                    Frame::SynReply { stream, headers: Headers::default(), last: false }
+                }
                 WriteCommand::Reject(stream) => {
                     let status = if stream % 2 == 0 { PROTOCOL_ERROR } else { REFUSED_STREAM };
                     Frame::RstStream { stream, status }
@@ -202,11 +244,20 @@ async fn write_all(mut socket: impl AsyncWrite + Unpin, mut writes: mpsc::Receiv
                 WriteCommand::Data(stream, bytes) => {
                     let mut rest = bytes;
                     while rest.len() > MAX_DATA_BYTES {
-                        encoder.write(&Frame::Data { stream, bytes: rest.split_to(MAX_DATA_BYTES), last: false }, &mut buffer);
+                        encoder.write(
+                            &Frame::Data {
+                                stream,
+                                bytes: rest.split_to(MAX_DATA_BYTES),
+                                last: false,
+                            },
+                            &mut buffer,
+                        );
                     }
                     Frame::Data { stream, bytes: rest, last: false }
                 }
-                WriteCommand::End(stream) => Frame::Data { stream, bytes: Bytes::new(), last: true },
+                WriteCommand::End(stream) => {
+                    Frame::Data { stream, bytes: Bytes::new(), last: true }
+                }
                 WriteCommand::PingReply(id) => Frame::Ping(id),
                 WriteCommand::Close => {
                     socket.write_all(&buffer).await?;

@@ -113,7 +113,9 @@ impl Decoder {
                 self.partial_data = (remaining > 0).then_some((stream, remaining, last));
                 return Ok(Some(Frame::Data { stream, bytes, last: last && remaining == 0 }));
             }
-            let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>().copied() else { return Ok(None) };
+            let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>().copied() else {
+                return Ok(None);
+            };
             let word = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
             let flags = head[4];
             let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
@@ -134,15 +136,23 @@ impl Decoder {
             }
             self.buffer.advance(HEAD_BYTES);
             let body = self.buffer.split_to(length).freeze();
-            if let Some(frame) = self.parse_control((word & 0xffff) as u16, flags & FIN != 0, body)? {
+            if let Some(frame) =
+                self.parse_control((word & 0xffff) as u16, flags & FIN != 0, body)?
+            {
                 return Ok(Some(frame));
             }
         }
     }
 
     /// Parses a control frame. Returns `None` for unknown types, which are skipped.
-    fn parse_control(&mut self, kind: u16, last: bool, mut body: Bytes) -> Result<Option<Frame>, FrameError> {
-        let mut word = || if body.len() < 4 { Err(FrameError::Truncated(kind)) } else { Ok(body.get_u32()) };
+    fn parse_control(
+        &mut self,
+        kind: u16,
+        last: bool,
+        mut body: Bytes,
+    ) -> Result<Option<Frame>, FrameError> {
+        let mut word =
+            || if body.len() < 4 { Err(FrameError::Truncated(kind)) } else { Ok(body.get_u32()) };
         Ok(Some(match kind {
             SYN_STREAM => {
                 let stream = word()? & !CONTROL;
@@ -154,15 +164,26 @@ impl Decoder {
                 body.advance(2);
                 Frame::SynStream { stream, headers: self.inflater.decompress(&body)?, last }
             }
-            SYN_REPLY => Frame::SynReply { stream: word()? & !CONTROL, headers: self.inflater.decompress(&body)?, last },
-            HEADERS => Frame::Headers { stream: word()? & !CONTROL, headers: self.inflater.decompress(&body)?, last },
+            SYN_REPLY => Frame::SynReply {
+                stream: word()? & !CONTROL,
+                headers: self.inflater.decompress(&body)?,
+                last,
+            },
+            HEADERS => Frame::Headers {
+                stream: word()? & !CONTROL,
+                headers: self.inflater.decompress(&body)?,
+                last,
+            },
             RST_STREAM => Frame::RstStream { stream: word()? & !CONTROL, status: word()? },
             PING => Frame::Ping(word()?),
             GOAWAY => Frame::GoAway { last_stream: word()? & !CONTROL, status: word()? },
-            WINDOW_UPDATE => Frame::WindowUpdate { stream: word()? & !CONTROL, delta: word()? & !CONTROL },
+            WINDOW_UPDATE => {
+                Frame::WindowUpdate { stream: word()? & !CONTROL, delta: word()? & !CONTROL }
+            }
             SETTINGS => {
                 let count = word()?;
-                let entries: Result<Vec<_>, _> = (0..count).map(|_| Ok((word()? & 0x00ff_ffff, word()?))).collect();
+                let entries: Result<Vec<_>, _> =
+                    (0..count).map(|_| Ok((word()? & 0x00ff_ffff, word()?))).collect();
                 Frame::Settings(entries?)
             }
             _ => return Ok(None),
@@ -192,16 +213,30 @@ impl Encoder {
                 out.put_slice(bytes);
                 return;
             }
-            Frame::SynStream { stream, headers, last } => (SYN_STREAM, *last, self.with_headers(&[*stream, 0], &[0, 0], headers)),
-            Frame::SynReply { stream, headers, last } => (SYN_REPLY, *last, self.with_headers(&[*stream], &[], headers)),
-            Frame::Headers { stream, headers, last } => (HEADERS, *last, self.with_headers(&[*stream], &[], headers)),
-            Frame::RstStream { stream, status } => (RST_STREAM, false, encode_words(&[*stream, *status])),
+            Frame::SynStream { stream, headers, last } => {
+                (SYN_STREAM, *last, self.with_headers(&[*stream, 0], &[0, 0], headers))
+            }
+            Frame::SynReply { stream, headers, last } => {
+                (SYN_REPLY, *last, self.with_headers(&[*stream], &[], headers))
+            }
+            Frame::Headers { stream, headers, last } => {
+                (HEADERS, *last, self.with_headers(&[*stream], &[], headers))
+            }
+            Frame::RstStream { stream, status } => {
+                (RST_STREAM, false, encode_words(&[*stream, *status]))
+            }
             Frame::Ping(id) => (PING, false, encode_words(&[*id])),
-            Frame::GoAway { last_stream, status } => (GOAWAY, false, encode_words(&[*last_stream, *status])),
-            Frame::WindowUpdate { stream, delta } => (WINDOW_UPDATE, false, encode_words(&[*stream, *delta])),
+            Frame::GoAway { last_stream, status } => {
+                (GOAWAY, false, encode_words(&[*last_stream, *status]))
+            }
+            Frame::WindowUpdate { stream, delta } => {
+                (WINDOW_UPDATE, false, encode_words(&[*stream, *delta]))
+            }
             Frame::Settings(entries) => {
-                let flat: Vec<u32> =
-                    [entries.len() as u32].into_iter().chain(entries.iter().flat_map(|(id, value)| [*id, *value])).collect();
+                let flat: Vec<u32> = [entries.len() as u32]
+                    .into_iter()
+                    .chain(entries.iter().flat_map(|(id, value)| [*id, *value]))
+                    .collect();
                 (SETTINGS, false, encode_words(&flat))
             }
         };
@@ -239,7 +274,9 @@ mod tests {
     }
 
     fn headers(pairs: &[(&str, &str)]) -> Headers {
-        Headers(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+        Headers(
+            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        )
     }
 
     fn encode(frames: &[Frame]) -> Vec<u8> {
@@ -257,8 +294,14 @@ mod tests {
             (Frame::Settings(vec![(4, 100)]), "80030004 0000000c 00000001 00000004 00000064"),
             (Frame::Ping(7), "80030006 00000004 00000007"),
             (Frame::GoAway { last_stream: 9, status: 0 }, "80030007 00000008 00000009 00000000"),
-            (Frame::WindowUpdate { stream: 5, delta: 65536 }, "80030009 00000008 00000005 00010000"),
-            (Frame::Data { stream: 3, bytes: Bytes::from_static(b"hi"), last: false }, "00000003 00000002 6869"),
+            (
+                Frame::WindowUpdate { stream: 5, delta: 65536 },
+                "80030009 00000008 00000005 00010000",
+            ),
+            (
+                Frame::Data { stream: 3, bytes: Bytes::from_static(b"hi"), last: false },
+                "00000003 00000002 6869",
+            ),
             (Frame::Data { stream: 3, bytes: Bytes::new(), last: true }, "00000003 01000000"),
         ];
         for (frame, text) in cases {
@@ -282,7 +325,8 @@ mod tests {
             assert_eq!(decode(&mut Decoder::default(), &bytes), Err(error), "{text}");
         }
         // Unknown frame types are skipped.
-        let bytes = hex::decode("80030063 00000001 00 80030006 00000004 00000001".replace(' ', "")).unwrap();
+        let bytes = hex::decode("80030063 00000001 00 80030006 00000004 00000001".replace(' ', ""))
+            .unwrap();
         assert_eq!(decode(&mut Decoder::default(), &bytes).unwrap(), [Frame::Ping(1)]);
     }
 
@@ -302,7 +346,11 @@ mod tests {
         assert_eq!(decode(&mut Decoder::default(), &bytes).unwrap(), frames);
         let names = headers(&[("StreamType", "x")]);
         let bytes = encode(&[Frame::SynStream { stream: 1, headers: names, last: false }]);
-        let Frame::SynStream { headers, .. } = decode(&mut Decoder::default(), &bytes).unwrap().remove(0) else { panic!() };
+        let Frame::SynStream { headers, .. } =
+            decode(&mut Decoder::default(), &bytes).unwrap().remove(0)
+        else {
+            panic!()
+        };
         assert_eq!(headers.get("streamtype"), Some("x"));
     }
 
@@ -311,7 +359,10 @@ mod tests {
         let bomb = headers(&[("a", &"x".repeat(2 * crate::limits::MAX_HEADER_BLOCK_BYTES))]);
         let bytes = encode(&[Frame::SynStream { stream: 1, headers: bomb, last: false }]);
         assert!(bytes.len() < MAX_CONTROL_FRAME_BYTES);
-        assert_eq!(decode(&mut Decoder::default(), &bytes), Err(FrameError::TooLarge("header block")));
+        assert_eq!(
+            decode(&mut Decoder::default(), &bytes),
+            Err(FrameError::TooLarge("header block"))
+        );
     }
 
     /// Reassembles the pieces of data frames.
@@ -320,9 +371,10 @@ mod tests {
         let mut open = false;
         for frame in frames {
             match (merged.last_mut(), frame) {
-                (Some(Frame::Data { stream, bytes, last }), Frame::Data { stream: next, bytes: extra, last: end })
-                    if open && *stream == next =>
-                {
+                (
+                    Some(Frame::Data { stream, bytes, last }),
+                    Frame::Data { stream: next, bytes: extra, last: end },
+                ) if open && *stream == next => {
                     *bytes = [bytes.clone(), extra].concat().into();
                     *last = end;
                 }
@@ -343,8 +395,16 @@ mod tests {
             let mut frames = Vec::new();
             for (number, (length, name)) in lengths.iter().zip(&names).enumerate() {
                 let stream = number as u32 * 2 + 1;
-                frames.push(Frame::SynStream { stream, headers: headers(&[("streamtype", name)]), last: false });
-                frames.push(Frame::Data { stream, bytes: vec![number as u8; *length].into(), last: true });
+                frames.push(
+                    Frame::SynStream {
+                        stream,
+                        headers: headers(&[("streamtype", name)]),
+                        last: false
+                    }
+                );
+                frames.push(
+                    Frame::Data { stream, bytes: vec![number as u8; *length].into(), last: true }
+                );
             }
             let bytes = encode(&frames);
             let mut decoder = Decoder::default();

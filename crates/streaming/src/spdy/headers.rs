@@ -30,7 +30,11 @@ impl Headers {
             let name = read_string(&mut rest)?.to_lowercase();
             headers.push((name, read_string(&mut rest)?));
         }
-        if rest.is_empty() { Ok(Headers(headers)) } else { Err(FrameError::Headers("bytes after the last header")) }
+        if rest.is_empty() {
+            Ok(Headers(headers))
+        } else {
+            Err(FrameError::Headers("bytes after the last header"))
+        }
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -44,14 +48,16 @@ impl Headers {
 }
 
 fn read_u32(rest: &mut &[u8]) -> Result<u32, FrameError> {
-    let (head, tail) = rest.split_first_chunk::<4>().ok_or(FrameError::Headers("truncated block"))?;
+    let (head, tail) =
+        rest.split_first_chunk::<4>().ok_or(FrameError::Headers("truncated block"))?;
     *rest = tail;
     Ok(u32::from_be_bytes(*head))
 }
 
 fn read_string(rest: &mut &[u8]) -> Result<String, FrameError> {
     let length = read_u32(rest)? as usize;
-    let (head, tail) = rest.split_at_checked(length).ok_or(FrameError::Headers("truncated block"))?;
+    let (head, tail) =
+        rest.split_at_checked(length).ok_or(FrameError::Headers("truncated block"))?;
     *rest = tail;
     String::from_utf8(head.to_vec()).map_err(|_| FrameError::Headers("a header is not UTF-8"))
 }
@@ -84,12 +90,18 @@ impl Inflater {
             input = &input[(self.0.total_in() - read) as usize..];
             match result {
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.0.set_dictionary(dictionary()).map_err(|_| FrameError::Headers("unknown compression dictionary"))?;
+                    self.0
+                        .set_dictionary(dictionary())
+                        .map_err(|_| FrameError::Headers("unknown compression dictionary"))?;
                 }
                 Err(_) => return Err(FrameError::Headers("invalid compressed data")),
-                Ok(Status::StreamEnd) => return Err(FrameError::Headers("unexpected end of the compressed stream")),
+                Ok(Status::StreamEnd) => {
+                    return Err(FrameError::Headers("unexpected end of the compressed stream"));
+                }
                 // Spare output capacity means that all input has been flushed.
-                Ok(_) if input.is_empty() && block.len() < block.capacity() => return Headers::parse(&block),
+                Ok(_) if input.is_empty() && block.len() < block.capacity() => {
+                    return Headers::parse(&block);
+                }
                 Ok(_) if self.0.total_in() == read && self.0.total_out() == written => {
                     return Err(FrameError::Headers("invalid compressed data"));
                 }

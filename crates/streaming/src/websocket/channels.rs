@@ -40,11 +40,15 @@ enum ChannelMessage {
 
 fn parse_message(message: Bytes, format: MessageFormat) -> ChannelMessage {
     match (message.first(), message.get(1)) {
-        (Some(channel), Some(_)) if format.base64 => match (channel.checked_sub(b'0'), BASE64_STANDARD.decode(&message[1..])) {
-            (Some(channel), Ok(bytes)) => ChannelMessage::Data(channel, bytes.into()),
-            _ => ChannelMessage::Malformed,
-        },
-        (Some(&CLOSE_CHANNEL), Some(channel)) if format.close_channels && message.len() == 2 => ChannelMessage::Closed(*channel),
+        (Some(channel), Some(_)) if format.base64 => {
+            match (channel.checked_sub(b'0'), BASE64_STANDARD.decode(&message[1..])) {
+                (Some(channel), Ok(bytes)) => ChannelMessage::Data(channel, bytes.into()),
+                _ => ChannelMessage::Malformed,
+            }
+        }
+        (Some(&CLOSE_CHANNEL), Some(channel)) if format.close_channels && message.len() == 2 => {
+            ChannelMessage::Closed(*channel)
+        }
         // kubectl and other clients first send empty messages to test the connection.
         (None, _) | (_, None) => ChannelMessage::Empty,
         (Some(channel), Some(_)) => ChannelMessage::Data(*channel, message.slice(1..)),
@@ -61,7 +65,12 @@ pub(crate) struct Channels {
 
 /// Serves a connection, accepting client data on the `readable` channels. `status_channel` carries
 /// the final status, if there is one.
-pub(crate) fn serve(socket: impl Socket, readable: &[u8], format: MessageFormat, status_channel: Option<u8>) -> Channels {
+pub(crate) fn serve(
+    socket: impl Socket,
+    readable: &[u8],
+    format: MessageFormat,
+    status_channel: Option<u8>,
+) -> Channels {
     let (wire, writes) = stream::write_channel();
     let (closed_by_reader, closed) = watch::channel(false);
     let closed_by_writer = closed_by_reader.clone();
@@ -81,7 +90,9 @@ pub(crate) fn serve(socket: impl Socket, readable: &[u8], format: MessageFormat,
         pong_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while let Some(message) = messages.next().await {
             // Treat text as binary. The Python client sends strings as text messages.
-            match message.map(|message| if message.is_text() { Message::Binary(message.into_data()) } else { message }) {
+            match message.map(|message| {
+                if message.is_text() { Message::Binary(message.into_data()) } else { message }
+            }) {
                 Ok(Message::Binary(bytes)) => match parse_message(bytes, format) {
                     ChannelMessage::Data(channel, bytes) => {
                         if let Some(sender) = senders.get(&channel) {
@@ -107,7 +118,9 @@ pub(crate) fn serve(socket: impl Socket, readable: &[u8], format: MessageFormat,
     });
     let writer = tokio::spawn(async move {
         let Ok(mut sink) = sink_receiver.await else { return };
-        if let Err(error) = write_all(&mut sink, writes, format.base64, status_channel.map(u32::from)).await {
+        if let Err(error) =
+            write_all(&mut sink, writes, format.base64, status_channel.map(u32::from)).await
+        {
             tracing::debug!(%error, "failed to write to the WebSocket client");
             closed_by_writer.send_replace(true);
         }
@@ -117,7 +130,12 @@ pub(crate) fn serve(socket: impl Socket, readable: &[u8], format: MessageFormat,
 
 /// Forwards a message in chunks, so that the queue cannot hold several large messages. Sends pongs
 /// while blocked, and discards the data if the receiver was dropped.
-async fn forward_input(mut bytes: Bytes, sender: &mpsc::Sender<Bytes>, pongs: &mpsc::Sender<WriteCommand>, pong_interval: &mut Interval) {
+async fn forward_input(
+    mut bytes: Bytes,
+    sender: &mpsc::Sender<Bytes>,
+    pongs: &mpsc::Sender<WriteCommand>,
+    pong_interval: &mut Interval,
+) {
     while !bytes.is_empty() {
         // Send unsolicited pongs only while blocked, because they confuse some clients.
         if sender.capacity() > 0 {
@@ -141,14 +159,21 @@ async fn forward_input(mut bytes: Bytes, sender: &mpsc::Sender<Bytes>, pongs: &m
     }
 }
 
-async fn write_all<K>(sink: &mut K, mut writes: mpsc::Receiver<WriteCommand>, base64: bool, status_channel: Option<u32>) -> Result<(), K::Error>
+async fn write_all<K>(
+    sink: &mut K,
+    mut writes: mpsc::Receiver<WriteCommand>,
+    base64: bool,
+    status_channel: Option<u32>,
+) -> Result<(), K::Error>
 where
     K: SinkExt<Message> + Unpin,
 {
     let mut status_not_before = Some(Instant::now() + FINAL_STATUS_DELAY);
     while let Some(write) = writes.recv().await {
         match &write {
-            WriteCommand::Data(channel, _) if Some(*channel) != status_channel => status_not_before = Some(Instant::now() + FINAL_STATUS_DELAY),
+            WriteCommand::Data(channel, _) if Some(*channel) != status_channel => {
+                status_not_before = Some(Instant::now() + FINAL_STATUS_DELAY)
+            }
             WriteCommand::Data(..) | WriteCommand::Close => {
                 if let Some(time) = status_not_before.take().filter(|_| status_channel.is_some()) {
                     tokio::time::sleep_until(time).await;
@@ -179,7 +204,10 @@ where
             }
             // kubectl reports an error if the server closes a channel. The other commands apply
             // only to SPDY.
-            WriteCommand::End(_) | WriteCommand::Open(..) | WriteCommand::Accept(_) | WriteCommand::Reject(_) => continue,
+            WriteCommand::End(_)
+            | WriteCommand::Open(..)
+            | WriteCommand::Accept(_)
+            | WriteCommand::Reject(_) => continue,
         };
         sink.send(Message::Binary(message)).await?;
     }
@@ -192,9 +220,12 @@ mod tests {
 
     #[test]
     fn parses_channel_messages() {
-        let data = |channel, bytes: &'static [u8]| ChannelMessage::Data(channel, Bytes::from_static(bytes));
+        let data = |channel, bytes: &'static [u8]| {
+            ChannelMessage::Data(channel, Bytes::from_static(bytes))
+        };
         let v4 = MessageFormat::default();
-        let (v5, base64) = (MessageFormat { close_channels: true, ..v4 }, MessageFormat { base64: true, ..v4 });
+        let (v5, base64) =
+            (MessageFormat { close_channels: true, ..v4 }, MessageFormat { base64: true, ..v4 });
         let cases: [(&'static [u8], MessageFormat, ChannelMessage); 12] = [
             (b"\x00abc", v5, data(0, b"abc")),
             (b"\x04{}", v4, data(4, b"{}")),

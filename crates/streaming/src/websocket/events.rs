@@ -12,16 +12,30 @@ use crate::Socket;
 pub async fn send_lines(socket: impl Socket, chunks: impl Stream<Item = Bytes> + Send) {
     let messages = chunks.flat_map(|chunk| {
         let lines = chunk.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        stream::iter(lines.map(|line| Utf8Bytes::try_from(chunk.slice_ref(line)).ok().map(Message::Text)).collect::<Vec<_>>())
+        stream::iter(
+            lines
+                .map(|line| Utf8Bytes::try_from(chunk.slice_ref(line)).ok().map(Message::Text))
+                .collect::<Vec<_>>(),
+        )
     });
     send(socket, messages).await;
 }
 
 /// Sends each chunk as a message, after an empty one that signals the start to browsers. A `None`
 /// chunk aborts the connection without a close frame.
-pub async fn send_bytes(socket: impl Socket, chunks: impl Stream<Item = Option<Bytes>> + Send, base64: bool) {
-    let message = move |chunk: Bytes| if base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) };
-    send(socket, stream::iter([Some(Bytes::new())]).chain(chunks).map(move |chunk| chunk.map(message))).await;
+pub async fn send_bytes(
+    socket: impl Socket,
+    chunks: impl Stream<Item = Option<Bytes>> + Send,
+    base64: bool,
+) {
+    let message = move |chunk: Bytes| {
+        if base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) }
+    };
+    send(
+        socket,
+        stream::iter([Some(Bytes::new())]).chain(chunks).map(move |chunk| chunk.map(message)),
+    )
+    .await;
 }
 
 /// Sends all messages and closes the connection. Stops early if the client disconnects or a message

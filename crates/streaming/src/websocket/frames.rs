@@ -17,7 +17,10 @@ const READ_BYTES: usize = 32 << 10;
 /// # Errors
 ///
 /// Fails on an I/O error or an invalid frame header.
-pub async fn copy_frames(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> Result<()> {
+pub async fn copy_frames(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+) -> Result<()> {
     let mut buffer = BytesMut::new();
     // Bytes left in the current frame.
     let mut remaining = 0;
@@ -25,7 +28,10 @@ pub async fn copy_frames(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWri
         while !buffer.is_empty() {
             if remaining == 0 {
                 let mut head = Cursor::new(&buffer[..]);
-                let Some((_, payload)) = FrameHeader::parse(&mut head).map_err(Error::other)? else { break };
+                let Some((_, payload)) = FrameHeader::parse(&mut head).map_err(Error::other)?
+                else {
+                    break;
+                };
                 remaining = head.position().saturating_add(payload);
             }
             let ready = buffer.len().min(usize::try_from(remaining).unwrap_or(usize::MAX));
@@ -43,18 +49,23 @@ pub async fn copy_frames(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWri
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use std::{
         pin::Pin,
         task::{Context, Poll},
     };
+
+    use super::*;
 
     /// Records each write separately.
     #[derive(Default)]
     struct Writes(Vec<Vec<u8>>);
 
     impl AsyncWrite for Writes {
-        fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<Result<usize>> {
             self.0.push(bytes.to_vec());
             Poll::Ready(Ok(bytes.len()))
         }

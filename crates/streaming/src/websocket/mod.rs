@@ -10,16 +10,17 @@ mod tunnel;
 pub(crate) use channels::serve;
 pub use events::{send_bytes, send_lines};
 pub use frames::copy_frames;
-pub(crate) use tunnel::tunnel;
-
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::protocol::{Role, WebSocketConfig},
 };
+pub(crate) use tunnel::tunnel;
 
 use crate::{Socket, limits::MAX_MESSAGE_BYTES};
 
 async fn open<S: Socket>(socket: S) -> WebSocketStream<S> {
-    let config = WebSocketConfig::default().max_message_size(Some(MAX_MESSAGE_BYTES)).max_frame_size(Some(MAX_MESSAGE_BYTES));
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(MAX_MESSAGE_BYTES))
+        .max_frame_size(Some(MAX_MESSAGE_BYTES));
     WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await
 }

@@ -42,7 +42,12 @@ pub(crate) fn tunnel(socket: impl Socket) -> DuplexStream {
                     return;
                 }
             }
-            let _ = sink.send(Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))).await;
+            let _ = sink
+                .send(Message::Close(Some(CloseFrame {
+                    code: CloseCode::Normal,
+                    reason: "".into(),
+                })))
+                .await;
         };
         tokio::join!(inbound, outbound);
     });

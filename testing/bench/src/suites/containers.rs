@@ -20,7 +20,8 @@ use crate::{fixture, report::Row, usage};
 const CONCURRENCY: usize = 8;
 
 pub fn run() -> Vec<Row> {
-    let (rounds, containers) = (super::env_setting("BENCH_ROUNDS", 5), super::env_setting("BENCH_CONTAINERS", 1000));
+    let (rounds, containers) =
+        (super::env_setting("BENCH_ROUNDS", 5), super::env_setting("BENCH_CONTAINERS", 1000));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let data_dir = super::create_data_dir();
     let server = super::start_server(data_dir.path(), &[]);
@@ -46,16 +47,31 @@ pub fn run() -> Vec<Row> {
     for round in 0..rounds {
         load.values.push(usage::load_average());
         let manifest = super::manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
-        piecework.values.push(containers as f64 / runtime.block_on(super::time_job(&jobs, manifest, async {})));
-        runc.values.push(200.0 / time_commands(200, |number| build_runc_command(&bundle, round, number)));
-        ctr.values.push(100.0 / time_commands(100, |number| containerd.command(&bundle.join("rootfs"), round, number)));
+        piecework
+            .values
+            .push(containers as f64 / runtime.block_on(super::time_job(&jobs, manifest, async {})));
+        runc.values
+            .push(200.0 / time_commands(200, |number| build_runc_command(&bundle, round, number)));
+        ctr.values.push(
+            100.0
+                / time_commands(100, |number| {
+                    containerd.command(&bundle.join("rootfs"), round, number)
+                }),
+        );
         for (row, script, count) in &mut scripts {
             row.values.push(*count as f64 / time_baseline(script, *count));
         }
-        println!("round {round}: piecework {:.0}/s, runc {:.0}/s", piecework.values[round], runc.values[round]);
+        println!(
+            "round {round}: piecework {:.0}/s, runc {:.0}/s",
+            piecework.values[round], runc.values[round]
+        );
     }
     let scripted: Vec<Row> = scripts.into_iter().map(|(row, ..)| row).collect();
-    let mut rows: Vec<Row> = [&runc, &ctr].into_iter().chain(&scripted).map(|baseline| piecework.ratio_to(baseline)).collect();
+    let mut rows: Vec<Row> = [&runc, &ctr]
+        .into_iter()
+        .chain(&scripted)
+        .map(|baseline| piecework.ratio_to(baseline))
+        .collect();
     rows.extend([piecework, runc, ctr].into_iter().chain(scripted).chain([load]));
     rows
 }
@@ -90,7 +106,11 @@ fn time_commands(count: usize, command: impl Fn(usize) -> Command + Sync) -> f64
                     if number >= count {
                         return;
                     }
-                    let status = command(number).stdin(Stdio::null()).stdout(Stdio::null()).status().unwrap();
+                    let status = command(number)
+                        .stdin(Stdio::null())
+                        .stdout(Stdio::null())
+                        .status()
+                        .unwrap();
                     assert!(status.success());
                 }
             });
@@ -119,7 +139,10 @@ fn create_bundle(directory: &Path) -> PathBuf {
 
 fn build_runc_command(bundle: &Path, round: usize, number: usize) -> Command {
     let mut command = Command::new("runc");
-    command.args(["run", "--bundle"]).arg(bundle).arg(format!("piecework-bench-{}-{round}-{number}", std::process::id()));
+    command
+        .args(["run", "--bundle"])
+        .arg(bundle)
+        .arg(format!("piecework-bench-{}-{round}-{number}", std::process::id()));
     command
 }
 
@@ -134,15 +157,24 @@ impl Containerd {
         let address = directory.join("containerd.sock").display().to_string();
         let config = directory.join("containerd.toml");
         let text = format!(
-            "version = 2\nroot = {:?}\nstate = {:?}\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n[grpc]\naddress = {address:?}\n",
+            "version = 2\nroot = {:?}\nstate = {:?}\ndisabled_plugins = \
+             [\"io.containerd.grpc.v1.cri\"]\n[grpc]\naddress = {address:?}\n",
             directory.join("containerd-root"),
             directory.join("containerd-state")
         );
         fs::write(&config, text).unwrap();
-        let process = Command::new("containerd").arg("-c").arg(&config).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+        let process = Command::new("containerd")
+            .arg("-c")
+            .arg(&config)
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn();
         let mut process = process.expect("containerd is not installed: run scripts/setup bench");
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-        assert!(lines.by_ref().any(|line| line.unwrap().contains("successfully booted")), "containerd failed to start");
+        assert!(
+            lines.by_ref().any(|line| line.unwrap().contains("successfully booted")),
+            "containerd failed to start"
+        );
         std::thread::spawn(move || lines.for_each(drop));
         Containerd { process, address }
     }
@@ -150,7 +182,10 @@ impl Containerd {
     fn command(&self, root: &Path, round: usize, number: usize) -> Command {
         let mut command = Command::new("ctr");
         let id = format!("piecework-bench-{}-{round}-{number}", std::process::id());
-        command.args(["-a", &self.address, "run", "--rm", "--seccomp", "--rootfs"]).arg(root).args([&id, "/bin/true"]);
+        command
+            .args(["-a", &self.address, "run", "--rm", "--seccomp", "--rootfs"])
+            .arg(root)
+            .args([&id, "/bin/true"]);
         command
     }
 }

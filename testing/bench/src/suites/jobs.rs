@@ -27,7 +27,14 @@ const LONG: [&[&str]; 11] = [
     // Floods that neither the concurrency limits nor the store limit restrict.
     &["overload", "--requests=250", "--http2", "--flood=reads", "--seconds=15"],
     &["overload", "--requests=250", "--http2", "--flood=watches", "--seconds=15"],
-    &["overload", "--requests=1", "--clients=2", "--flood=large-pods", "--memory-limit=1Gi", "--seconds=30"],
+    &[
+        "overload",
+        "--requests=1",
+        "--clients=2",
+        "--flood=large-pods",
+        "--memory-limit=1Gi",
+        "--seconds=30",
+    ],
 ];
 
 pub fn run() -> Vec<Row> {
@@ -48,9 +55,17 @@ pub fn run() -> Vec<Row> {
         let name = format!("one Indexed Job, {completions} completions, parallelism 500: {metric}");
         rows.iter().find(|row| row.name == name)
     };
-    let mut ratios = Vec::from_iter(find_row(100_000, "rate").zip(find_row(10_000, "rate")).map(|(large, small)| large.ratio_to(small)));
+    let mut ratios = Vec::from_iter(
+        find_row(100_000, "rate")
+            .zip(find_row(10_000, "rate"))
+            .map(|(large, small)| large.ratio_to(small)),
+    );
     let cost = "CPU time per Pod";
-    ratios.extend(find_row(1_000_000, cost).zip(find_row(10_000, cost)).map(|(large, small)| large.ratio_to_median(small)));
+    ratios.extend(
+        find_row(1_000_000, cost)
+            .zip(find_row(10_000, cost))
+            .map(|(large, small)| large.ratio_to_median(small)),
+    );
     rows.extend(ratios.into_iter().chain([load]));
     rows
 }

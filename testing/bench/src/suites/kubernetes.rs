@@ -18,7 +18,8 @@ const MEASUREMENTS: [(&str, [&str; 2], f64); 3] = [
 pub fn run() -> Vec<Row> {
     let (mut rows, mut load) = (Vec::new(), Row::load_average());
     for (label, arguments, count) in MEASUREMENTS {
-        let (mut piecework, mut upstream) = (SystemResults::new(label, "piecework"), SystemResults::new(label, "Kubernetes"));
+        let (mut piecework, mut upstream) =
+            (SystemResults::new(label, "piecework"), SystemResults::new(label, "Kubernetes"));
         for _ in 0..super::env_setting("BENCH_ROUNDS", 5) {
             println!("{label}, at load {}", usage::load_average());
             load.values.push(usage::load_average());
@@ -26,10 +27,22 @@ pub fn run() -> Vec<Row> {
             let server = super::start_server(&directory.path().join("data"), &["--no-agent"]);
             piecework.measure(&server.kubeconfig, &[server.pid()], &arguments, count);
             drop(server);
-            let cluster = kubernetes::Kubernetes::start(etcd_fixture::Etcd::start_in(tempfile::tempdir().unwrap(), 1, None));
+            let cluster = kubernetes::Kubernetes::start(etcd_fixture::Etcd::start_in(
+                tempfile::tempdir().unwrap(),
+                1,
+                None,
+            ));
             upstream.measure(&cluster.kubeconfig(), &cluster.processes(), &arguments, count);
         }
-        rows.extend([piecework.rate.ratio_to(&upstream.rate), piecework.rate, upstream.rate, piecework.time, upstream.time, piecework.memory, upstream.memory]);
+        rows.extend([
+            piecework.rate.ratio_to(&upstream.rate),
+            piecework.rate,
+            upstream.rate,
+            piecework.time,
+            upstream.time,
+            piecework.memory,
+            upstream.memory,
+        ]);
         rows.extend([piecework.anonymous_memory, upstream.anonymous_memory]);
     }
     rows.push(load);
@@ -45,7 +58,9 @@ struct SystemResults {
 
 impl SystemResults {
     fn new(label: &str, system: &str) -> Self {
-        let row = |metric: &str, unit: &str| Row::new(format!("{label}, {system}{metric}"), unit, Vec::new());
+        let row = |metric: &str, unit: &str| {
+            Row::new(format!("{label}, {system}{metric}"), unit, Vec::new())
+        };
         SystemResults {
             rate: row("", "/s"),
             time: row(": CPU time per operation", "ms"),
@@ -57,7 +72,9 @@ impl SystemResults {
     fn measure(&mut self, kubeconfig: &Path, processes: &[u32], arguments: &[&str], count: f64) {
         let sum = |metric: fn(u32) -> f64| processes.iter().copied().map(metric).sum::<f64>();
         let before = sum(usage::cpu_seconds);
-        let rows = super::run_workload(&[arguments, &["--kubeconfig", kubeconfig.to_str().unwrap()]].concat());
+        let rows = super::run_workload(
+            &[arguments, &["--kubeconfig", kubeconfig.to_str().unwrap()]].concat(),
+        );
         self.rate.values.push(rows.iter().find(|row| row.unit.ends_with("/s")).unwrap().values[0]);
         self.time.values.push((sum(usage::cpu_seconds) - before) * 1000.0 / count);
         self.memory.values.push(sum(|process| usage::memory_mib(process, "VmHWM")));

@@ -87,7 +87,11 @@ fn create_data_dir() -> TempDir {
     let data_dir = TempDir::with_prefix("piecework-bench-").unwrap();
     let layout = fixture::build_busybox_layout().unwrap();
     let mut import = Command::new(find_binary().unwrap());
-    let output = import.args(["image", "import", "--data-dir"]).args([data_dir.path(), layout.path()]).output().unwrap();
+    let output = import
+        .args(["image", "import", "--data-dir"])
+        .args([data_dir.path(), layout.path()])
+        .output()
+        .unwrap();
     assert!(output.status.success(), "failed to import busybox: {}", fixture::text(&output));
     data_dir
 }
@@ -103,9 +107,19 @@ async fn connect(server: &Server) -> Api<Job> {
 /// A Job of busybox containers.
 fn manifest(name: &str, completions: usize, parallelism: usize, program: &str) -> Value {
     json!({
-        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
-        "spec": {"completions": completions, "parallelism": parallelism, "template": {"spec": {
-            "restartPolicy": "Never", "containers": [{"name": "main", "image": "busybox", "command": [program]}]}}}
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": name},
+        "spec": {
+            "completions": completions,
+            "parallelism": parallelism,
+            "template": {
+                "spec": {
+                    "restartPolicy": "Never",
+                    "containers": [{"name": "main", "image": "busybox", "command": [program]}],
+                },
+            },
+        },
     })
 }
 
@@ -117,16 +131,25 @@ async fn time_job(jobs: &Api<Job>, manifest: Value, inspect: impl Future<Output 
     let start = Instant::now();
     let created = jobs.create(&PostParams::default(), &job).await.unwrap();
     let parameters = WatchParams::default().fields(&format!("metadata.name={name}"));
-    let mut events = jobs.watch(&parameters, &created.metadata.resource_version.unwrap()).await.unwrap().boxed();
+    let mut events =
+        jobs.watch(&parameters, &created.metadata.resource_version.unwrap()).await.unwrap().boxed();
     let mut seconds = None;
     while seconds.is_none() {
-        let Some(WatchEvent::Modified(job)) = events.try_next().await.unwrap() else { panic!("the watch of {name} ended") };
+        let Some(WatchEvent::Modified(job)) = events.try_next().await.unwrap() else {
+            panic!("the watch of {name} ended")
+        };
         let conditions = job.status.and_then(|status| status.conditions).unwrap_or_default();
         assert!(!conditions.iter().any(|condition| condition.type_ == "Failed"), "{name} failed");
-        seconds = conditions.iter().any(|condition| condition.type_ == "Complete").then(|| start.elapsed().as_secs_f64());
+        seconds = conditions
+            .iter()
+            .any(|condition| condition.type_ == "Complete")
+            .then(|| start.elapsed().as_secs_f64());
     }
     inspect.await;
-    let parameters = DeleteParams { propagation_policy: Some(PropagationPolicy::Foreground), ..Default::default() };
+    let parameters = DeleteParams {
+        propagation_policy: Some(PropagationPolicy::Foreground),
+        ..Default::default()
+    };
     jobs.delete(name, &parameters).await.unwrap();
     while !matches!(events.try_next().await.unwrap(), Some(WatchEvent::Deleted(_))) {}
     seconds.unwrap()

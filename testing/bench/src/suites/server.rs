@@ -36,13 +36,19 @@ pub fn run() -> Vec<Row> {
     let servers = data_dirs.each_ref().map(|data_dir| super::start_server(data_dir.path(), &[]));
     let processes = servers.each_ref().map(|server| server.pid());
     let mut load = Row::load_average();
-    let before = processes.map(|process| thread::spawn(move || measure_idle(process, "idle server, just started")));
-    before.into_iter().flat_map(|handle| handle.join().unwrap()).for_each(|row| row.add_to(&mut rows));
+    let before = processes
+        .map(|process| thread::spawn(move || measure_idle(process, "idle server, just started")));
+    before
+        .into_iter()
+        .flat_map(|handle| handle.join().unwrap())
+        .for_each(|row| row.add_to(&mut rows));
     let mut after = Vec::new();
     for (server, process) in servers.iter().zip(processes) {
         load.values.push(usage::load_average());
         let jobs = runtime.block_on(super::connect(server));
-        let to_complete = |name: &str| runtime.block_on(super::time_job(&jobs, super::manifest(name, 1, 1, "true"), async {}));
+        let to_complete = |name: &str| {
+            runtime.block_on(super::time_job(&jobs, super::manifest(name, 1, 1, "true"), async {}))
+        };
         let to_output = |name: &str| runtime.block_on(time_to_first_output(&jobs, name));
         let times = [
             measure_latencies("one-Pod `true` Job, create to Complete", to_complete),
@@ -50,20 +56,32 @@ pub fn run() -> Vec<Row> {
         ];
         times.into_iter().flatten().for_each(|row| row.add_to(&mut rows));
         // The first minute includes cleanup after the Jobs.
-        let minutes = ["idle server, first minute after the Jobs", "idle server, second minute after the Jobs"];
+        let minutes = [
+            "idle server, first minute after the Jobs",
+            "idle server, second minute after the Jobs",
+        ];
         after.push(thread::spawn(move || minutes.map(|name| measure_idle(process, name))));
     }
-    after.into_iter().flat_map(|handle| handle.join().unwrap()).flatten().for_each(|row| row.add_to(&mut rows));
+    after
+        .into_iter()
+        .flat_map(|handle| handle.join().unwrap())
+        .flatten()
+        .for_each(|row| row.add_to(&mut rows));
     drop(servers);
     rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", time_runs()));
-    rows.push(Row::new(format!("restart with {OBJECTS} objects of 2 KiB, to ready"), "ms", runtime.block_on(time_restarts())));
+    rows.push(Row::new(
+        format!("restart with {OBJECTS} objects of 2 KiB, to ready"),
+        "ms",
+        runtime.block_on(time_restarts()),
+    ));
     rows.push(load);
     rows
 }
 
 /// Returns the median and p99 latency. `seconds` runs and times one Job with the given name.
 fn measure_latencies(label: &str, seconds: impl Fn(&str) -> f64) -> [Row; 2] {
-    let mut times: Vec<f64> = (0..JOBS + WARMUP_JOBS).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
+    let mut times: Vec<f64> =
+        (0..JOBS + WARMUP_JOBS).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
     times.drain(..WARMUP_JOBS);
     times.sort_by(f64::total_cmp);
     let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
@@ -75,8 +93,17 @@ async fn time_to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
     let pods: Api<Pod> = Api::default_namespaced(jobs.clone().into_client());
     let (start, mut log) = (Timestamp::now(), String::new());
     let read = async {
-        let pod = pods.list_metadata(&Default::default()).await.unwrap().items.remove(0).metadata.name.unwrap();
-        log = pods.logs(&pod, &LogParams { timestamps: true, ..LogParams::default() }).await.unwrap();
+        let pod = pods
+            .list_metadata(&Default::default())
+            .await
+            .unwrap()
+            .items
+            .remove(0)
+            .metadata
+            .name
+            .unwrap();
+        log =
+            pods.logs(&pod, &LogParams { timestamps: true, ..LogParams::default() }).await.unwrap();
     };
     super::time_job(jobs, super::manifest(name, 1, 1, "echo"), read).await;
     log.trim().parse::<Timestamp>().unwrap().duration_since(start).as_secs_f64()
@@ -88,7 +115,11 @@ fn time_runs() -> Vec<f64> {
     fs::write(&file, super::manifest("one", 1, 1, "true").to_string()).unwrap();
     let run = |_| {
         let start = Instant::now();
-        let output = Command::new(&binary).args(["run", "--data-dir"]).args([data_dir.path(), &file]).output().unwrap();
+        let output = Command::new(&binary)
+            .args(["run", "--data-dir"])
+            .args([data_dir.path(), &file])
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{}", fixture::text(&output));
         start.elapsed().as_secs_f64() * 1000.0
     };
@@ -100,7 +131,10 @@ async fn time_restarts() -> Vec<f64> {
     let server = super::start_server(data_dir.path(), &[]);
     let maps: Api<ConfigMap> = Api::default_namespaced(super::connect(&server).await.into_client());
     let create = async |number| {
-        let mut map = ConfigMap { data: Some([("data".into(), "x".repeat(2048))].into()), ..ConfigMap::default() };
+        let mut map = ConfigMap {
+            data: Some([("data".into(), "x".repeat(2048))].into()),
+            ..ConfigMap::default()
+        };
         map.metadata.name = Some(format!("object-{number}"));
         maps.create(&Default::default(), &map).await.unwrap();
     };
@@ -129,7 +163,11 @@ fn measure_idle(process: u32, name: &str) -> [Row; 3] {
     let cpu = (usage::cpu_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
     [
         Row::new(format!("{name}: RSS"), "MiB", vec![usage::memory_mib(process, "VmRSS")]),
-        Row::new(format!("{name}: anonymous memory"), "MiB", vec![usage::memory_mib(process, "RssAnon")]),
+        Row::new(
+            format!("{name}: anonymous memory"),
+            "MiB",
+            vec![usage::memory_mib(process, "RssAnon")],
+        ),
         Row::new(format!("{name}: CPU"), "% of a core", vec![cpu]),
     ]
 }

@@ -14,8 +14,10 @@ use std::{
 };
 
 use http::uri::PathAndQuery;
-use piecework_store::etcd::proto::{PutRequest, PutResponse};
-use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
+use piecework_store::{
+    EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction,
+    etcd::proto::{PutRequest, PutResponse},
+};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::{etcd_certificates, etcd_fixture, report::Row, usage};
@@ -41,8 +43,16 @@ pub fn run() -> Vec<Row> {
         etcd.values.push(runtime.block_on(measure_etcd(false)));
         etcd_with_tls.values.push(runtime.block_on(measure_etcd(true)));
     }
-    let rows =
-        [api_server.ratio_to(&etcd), api_server.ratio_to(&etcd_with_tls), store.ratio_to(&etcd), api_server, store, etcd, etcd_with_tls, load];
+    let rows = [
+        api_server.ratio_to(&etcd),
+        api_server.ratio_to(&etcd_with_tls),
+        store.ratio_to(&etcd),
+        api_server,
+        store,
+        etcd,
+        etcd_with_tls,
+        load,
+    ];
     rows.into()
 }
 
@@ -51,18 +61,25 @@ pub fn run() -> Vec<Row> {
 fn object(number: usize) -> Vec<u8> {
     const SERVER_FIELDS: &str = r#""namespace":"default","uid":"00000000-0000-4000-8000-000000000000","creationTimestamp":"2026-01-01T00:00:00Z""#;
     let data = "x".repeat(BYTES);
-    format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"write-{number}",{SERVER_FIELDS}}},"data":{{"data":"{data}"}}}}"#).into()
+    format!(
+        r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"write-{number}",{SERVER_FIELDS}}},"data":{{"data":"{data}"}}}}"#
+    ).into()
 }
 
 fn measure_api_server() -> f64 {
-    let rows =
-        super::run_workload(&["writes", &format!("--writes={WRITES}"), &format!("--clients={WRITERS}"), &format!("--bytes={BYTES}")]);
+    let rows = super::run_workload(&[
+        "writes",
+        &format!("--writes={WRITES}"),
+        &format!("--clients={WRITERS}"),
+        &format!("--bytes={BYTES}"),
+    ]);
     rows.iter().find(|row| row.unit == "writes/s").unwrap().values[0]
 }
 
 async fn measure_store() -> f64 {
     let directory = tempfile::tempdir().unwrap();
-    let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+    let store =
+        EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
     let shared_store = Arc::clone(&store);
     let rate = measure_rate(move |number| {
         let store = Arc::clone(&shared_store);
@@ -92,7 +109,12 @@ async fn measure_etcd(tls: bool) -> f64 {
         let channels = Arc::clone(&channels);
         async move {
             let key = format!("/registry/configmaps/default/write-{number}").into_bytes();
-            put(channels[number % WRITERS].clone(), PutRequest { key, value: object(number).into() }).await.unwrap();
+            put(
+                channels[number % WRITERS].clone(),
+                PutRequest { key, value: object(number).into() },
+            )
+            .await
+            .unwrap();
         }
     })
     .await
@@ -102,7 +124,14 @@ async fn put(channel: Channel, request: PutRequest) -> Result<(), tonic::Status>
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let codec = tonic_prost::ProstCodec::<PutRequest, PutResponse>::default();
-    client.unary(tonic::Request::new(request), PathAndQuery::from_static("/etcdserverpb.KV/Put"), codec).await.map(drop)
+    client
+        .unary(
+            tonic::Request::new(request),
+            PathAndQuery::from_static("/etcdserverpb.KV/Put"),
+            codec,
+        )
+        .await
+        .map(drop)
 }
 
 /// A private etcd member on the same disk as the embedded store.
@@ -115,19 +144,38 @@ struct EtcdMember {
 impl EtcdMember {
     fn start(tls: bool) -> Self {
         let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let (directory, scheme) = (tempfile::tempdir().unwrap(), if tls { "https" } else { "http" });
-        let (url, peer) = (format!("{scheme}://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
+        let (directory, scheme) =
+            (tempfile::tempdir().unwrap(), if tls { "https" } else { "http" });
+        let (url, peer) =
+            (format!("{scheme}://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
         let tls = tls.then(|| etcd_certificates::certificates(directory.path(), &["127.0.0.1"]).0);
-        let arguments = etcd_fixture::arguments("m", &directory.path().join("data"), &url, &peer, &format!("m={peer}"), tls.as_ref());
+        let arguments = etcd_fixture::arguments(
+            "m",
+            &directory.path().join("data"),
+            &url,
+            &peer,
+            &format!("m={peer}"),
+            tls.as_ref(),
+        );
         let mut endpoint = Endpoint::from_shared(url).unwrap();
         if let Some(tls) = tls {
             // The member's certificate is also valid for client authentication.
-            let [ca, certificate, key] = [tls.ca, tls.certificate, tls.key].map(|file| std::fs::read(file).unwrap());
+            let [ca, certificate, key] =
+                [tls.ca, tls.certificate, tls.key].map(|file| std::fs::read(file).unwrap());
             let trust = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
-            endpoint = endpoint.tls_config(trust.identity(Identity::from_pem(certificate, key))).unwrap();
+            endpoint =
+                endpoint.tls_config(trust.identity(Identity::from_pem(certificate, key))).unwrap();
         }
-        let process = Command::new("etcd").args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        EtcdMember { process: process.expect("etcd is not installed: run scripts/setup bench"), endpoint, _directory: directory }
+        let process = Command::new("etcd")
+            .args(arguments)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
+        EtcdMember {
+            process: process.expect("etcd is not installed: run scripts/setup bench"),
+            endpoint,
+            _directory: directory,
+        }
     }
 
     /// Connects, retrying until a write succeeds.
@@ -135,7 +183,12 @@ impl EtcdMember {
         let start = Instant::now();
         loop {
             if let Ok(channel) = self.endpoint.connect().await
-                && put(channel.clone(), PutRequest { key: b"ready".to_vec(), ..PutRequest::default() }).await.is_ok()
+                && put(
+                    channel.clone(),
+                    PutRequest { key: b"ready".to_vec(), ..PutRequest::default() },
+                )
+                .await
+                .is_ok()
             {
                 return channel;
             }
@@ -153,7 +206,9 @@ impl Drop for EtcdMember {
 }
 
 /// Runs `WRITES` writes on `WRITERS` concurrent tasks and returns the writes per second.
-async fn measure_rate<F: Future<Output = ()> + Send + 'static>(write: impl Fn(usize) -> F + Clone + Send + 'static) -> f64 {
+async fn measure_rate<F: Future<Output = ()> + Send + 'static>(
+    write: impl Fn(usize) -> F + Clone + Send + 'static,
+) -> f64 {
     let next = Arc::new(AtomicUsize::new(0));
     let start = Instant::now();
     let writers: Vec<_> = (0..WRITERS)

@@ -37,7 +37,10 @@ pub async fn run(
     mut interrupted: watch::Receiver<bool>,
 ) -> anyhow::Result<Vec<Measurement>> {
     // Also handle SIGHUP, or containers would outlive this process when its terminal closes.
-    let mut interrupts = pin!(stream::select(stream::once(signals::wait_for_shutdown(&mut interrupted)), signals::interrupts()?));
+    let mut interrupts = pin!(stream::select(
+        stream::once(signals::wait_for_shutdown(&mut interrupted)),
+        signals::interrupts()?
+    ));
     let data = data_dir::prepare(options.data_dir.clone())?;
     let (images, host_image) = (data.join("images"), host::is_host_image(&options.image));
     let base = work_dir.unwrap_or(&data);
@@ -51,8 +54,14 @@ pub async fn run(
         };
     }
     let ephemeral = EphemeralDir::new(base)?;
-    let config = ControlPlaneConfig::ephemeral(ephemeral.path().to_owned(), StoreConfig::Embedded, piecework_controllers::Options::default());
-    let mut control_plane = ControlPlane::start(ControlPlaneConfig { images, agent: true, host_image, ..config }).await?;
+    let config = ControlPlaneConfig::ephemeral(
+        ephemeral.path().to_owned(),
+        StoreConfig::Embedded,
+        piecework_controllers::Options::default(),
+    );
+    let mut control_plane =
+        ControlPlane::start(ControlPlaneConfig { images, agent: true, host_image, ..config })
+            .await?;
     let kubeconfig = control_plane.kubeconfig.clone();
     let measurements = tokio::select! {
         biased;
@@ -65,35 +74,75 @@ pub async fn run(
     measurements
 }
 
-async fn measure(kubeconfig: &Path, options: &ContainersOptions) -> anyhow::Result<Vec<Measurement>> {
+async fn measure(
+    kubeconfig: &Path,
+    options: &ContainersOptions,
+) -> anyhow::Result<Vec<Measurement>> {
     let jobs: Api<Job> = Api::default_namespaced(load_client(kubeconfig).await?);
-    let single = |name: String| job(&name, &options.image, &["true"], json!({"activeDeadlineSeconds": START_DEADLINE_SECONDS}));
+    let single = |name: String| {
+        job(
+            &name,
+            &options.image,
+            &["true"],
+            json!({"activeDeadlineSeconds": START_DEADLINE_SECONDS}),
+        )
+    };
     // Warm up: the first container also creates the bridge and the nftables rules.
     let hint = || format!("--image: does {} contain the `true` command?", options.image);
     seconds_to_complete(&jobs, &single("first".into())?).await.with_context(hint)?;
     let mut latencies = Vec::new();
     for number in 0..options.single_jobs {
-        latencies.push(1000.0 * seconds_to_complete(&jobs, &single(format!("single-{number}"))?).await?);
+        latencies
+            .push(1000.0 * seconds_to_complete(&jobs, &single(format!("single-{number}"))?).await?);
     }
-    let mut label = format!("{} containers of one Job, {} at a time", options.containers, options.parallelism);
+    let mut label =
+        format!("{} containers of one Job, {} at a time", options.containers, options.parallelism);
     if options.beside > 0 {
-        let sleepers = job("sleepers", &options.image, &["sleep", "1000000"], json!({"parallelism": options.beside}))?;
+        let sleepers = job(
+            "sleepers",
+            &options.image,
+            &["sleep", "1000000"],
+            json!({"parallelism": options.beside}),
+        )?;
         wait_ready(&jobs, &sleepers, options.beside.into()).await.context("--beside")?;
         label += &format!(", with {} idle containers", options.beside);
     }
-    let many = job("many", &options.image, &["true"], json!({"completions": options.containers, "parallelism": options.parallelism}))?;
+    let many = job(
+        "many",
+        &options.image,
+        &["true"],
+        json!({"completions": options.containers, "parallelism": options.parallelism}),
+    )?;
     let rate = f64::from(options.containers) / seconds_to_complete(&jobs, &many).await?;
     Ok(vec![
-        Measurement::new("single-container Job, create to Complete: median", quantile(&mut latencies, 0.5), "ms"),
-        Measurement::new("single-container Job, create to Complete: p99", quantile(&mut latencies, 0.99), "ms"),
+        Measurement::new(
+            "single-container Job, create to Complete: median",
+            quantile(&mut latencies, 0.5),
+            "ms",
+        ),
+        Measurement::new(
+            "single-container Job, create to Complete: p99",
+            quantile(&mut latencies, 0.99),
+            "ms",
+        ),
         Measurement::new(format!("{label}: rate"), rate, "/s"),
     ])
 }
 
 /// Builds a Job by adding a template to `spec`. It has no retries, so any Pod failure aborts the
 /// benchmark.
-fn job(name: &str, image: &str, command: &[&str], mut spec: serde_json::Value) -> anyhow::Result<Job> {
-    let container = json!({"name": "main", "image": image, "imagePullPolicy": "IfNotPresent", "command": command});
+fn job(
+    name: &str,
+    image: &str,
+    command: &[&str],
+    mut spec: serde_json::Value,
+) -> anyhow::Result<Job> {
+    let container = json!({
+        "name": "main",
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        "command": command,
+    });
     spec["template"] = json!({"spec": {"restartPolicy": "Never", "containers": [container]}});
     spec["backoffLimit"] = 0.into();
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)

@@ -35,24 +35,45 @@ const PHASES: [(Duration, &str); 4] = [
 /// The number of Jobs deleted per request.
 const DELETE_BATCH_SIZE: u32 = 2000;
 
-pub async fn run(cluster: &BenchCluster, options: &JobsOptions) -> anyhow::Result<Vec<Measurement>> {
+pub async fn run(
+    cluster: &BenchCluster,
+    options: &JobsOptions,
+) -> anyhow::Result<Vec<Measurement>> {
     let label = format!("{} finished Jobs deleted", options.jobs);
     let before = IdleUsage::measure(IDLE_WINDOW).await;
     let settled = IdleUsage::measure(WARMUP).await;
     let mut measurements = jobs::run_many_jobs(cluster, options).await?;
     let start = Instant::now();
     delete_all(cluster.client().await?).await?;
-    measurements.push(Measurement::new(format!("{label}: until their Pods are gone"), start.elapsed().as_secs_f64(), "s"));
+    measurements.push(Measurement::new(
+        format!("{label}: until their Pods are gone"),
+        start.elapsed().as_secs_f64(),
+        "s",
+    ));
     measurements.extend(before.measurements(&label, "before the Jobs, server and simulated nodes"));
     measurements.extend(settled.measurements(&label, "before the Jobs, warmed up"));
     for (pause, phase) in PHASES {
         let after = IdleUsage::measure(pause).await;
         measurements.extend(after.measurements(&label, phase));
-        for (idle, baseline) in [(&before, "before the Jobs"), (&settled, "before the Jobs, warmed up")] {
-            measurements.push(Measurement::new(format!("{label}: RSS {phase} / {baseline}"), after.memory / idle.memory, "x"));
-            measurements.push(Measurement::new(format!("{label}: CPU {phase} / {baseline}"), after.cpu_percent / idle.cpu_percent, "x"));
+        for (idle, baseline) in
+            [(&before, "before the Jobs"), (&settled, "before the Jobs, warmed up")]
+        {
+            measurements.push(Measurement::new(
+                format!("{label}: RSS {phase} / {baseline}"),
+                after.memory / idle.memory,
+                "x",
+            ));
+            measurements.push(Measurement::new(
+                format!("{label}: CPU {phase} / {baseline}"),
+                after.cpu_percent / idle.cpu_percent,
+                "x",
+            ));
         }
-        measurements.extend(cluster.store_mebibytes().map(|size| Measurement::new(format!("{label}: database size {phase}"), size, "MiB")));
+        measurements.extend(
+            cluster.store_mebibytes().map(|size| {
+                Measurement::new(format!("{label}: database size {phase}"), size, "MiB")
+            }),
+        );
     }
     Ok(measurements)
 }
@@ -72,21 +93,31 @@ impl IdleUsage {
         let before = own_cpu_time();
         sleep(pause).await;
         let cpu_percent = own_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
-        IdleUsage { cpu_percent, memory: own_memory_mib("VmRSS"), anonymous_memory: own_memory_mib("RssAnon") }
+        IdleUsage {
+            cpu_percent,
+            memory: own_memory_mib("VmRSS"),
+            anonymous_memory: own_memory_mib("RssAnon"),
+        }
     }
 
     fn measurements(&self, label: &str, phase: &str) -> [Measurement; 3] {
         [
             Measurement::new(format!("{label}: RSS {phase}"), self.memory, "MiB"),
-            Measurement::new(format!("{label}: anonymous memory {phase}"), self.anonymous_memory, "MiB"),
+            Measurement::new(
+                format!("{label}: anonymous memory {phase}"),
+                self.anonymous_memory,
+                "MiB",
+            ),
             Measurement::new(format!("{label}: CPU {phase}"), self.cpu_percent, "% of a core"),
         ]
     }
 }
 
 async fn delete_all(client: kube::Client) -> anyhow::Result<()> {
-    let (jobs, pods) = (Api::<Job>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client));
-    let (probe, batch) = (ListParams::default().limit(1), ListParams::default().limit(DELETE_BATCH_SIZE));
+    let (jobs, pods) =
+        (Api::<Job>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client));
+    let (probe, batch) =
+        (ListParams::default().limit(1), ListParams::default().limit(DELETE_BATCH_SIZE));
     while !jobs.list_metadata(&probe).await?.items.is_empty() {
         // kube omits `limit` from delete requests.
         let mut request = kube::core::Request::new(jobs.resource_url()).list(&batch)?;

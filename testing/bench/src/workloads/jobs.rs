@@ -31,16 +31,30 @@ const JOB_NAME_PREFIX: &str = "many-";
 /// Builds a Job for the simulated nodes.
 pub fn job(name: &str, completions: i32, parallelism: i32, mode: &str) -> anyhow::Result<Job> {
     Ok(serde_json::from_value(json!({
-        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
-        "spec": {"completions": completions, "parallelism": parallelism, "completionMode": mode, "template": {"spec": {
-            "restartPolicy": "Never", "containers": [{"name": "main", "image": IMAGE, "command": ["true"]}]}}}
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": name},
+        "spec": {
+            "completions": completions,
+            "parallelism": parallelism,
+            "completionMode": mode,
+            "template": {
+                "spec": {
+                    "restartPolicy": "Never",
+                    "containers": [{"name": "main", "image": IMAGE, "command": ["true"]}],
+                },
+            },
+        },
     }))?)
 }
 
 /// Returns whether the Job is Complete, or an error if it has failed.
 fn is_complete(job: &Job) -> anyhow::Result<bool> {
-    let conditions = job.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let has_condition = |name: &str| conditions.iter().any(|condition| condition.type_ == name && condition.status == "True");
+    let conditions =
+        job.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let has_condition = |name: &str| {
+        conditions.iter().any(|condition| condition.type_ == name && condition.status == "True")
+    };
     if has_condition("Failed") {
         bail!("Job {} failed: {conditions:?}", job.metadata.name.as_deref().unwrap_or_default());
     }
@@ -63,19 +77,29 @@ pub async fn wait_complete(jobs: &Api<Job>, created: Job) -> anyhow::Result<()> 
 /// Fails if the Job cannot be created, or if it or the watch fails.
 pub async fn wait_ready(jobs: &Api<Job>, job: &Job, pods: i32) -> anyhow::Result<()> {
     let created = jobs.create(&PostParams::default(), job).await?;
-    watch_job(jobs, created, &mut |job| Ok(is_complete(job)? || job.status.as_ref().and_then(|status| status.ready) == Some(pods))).await
+    watch_job(jobs, created, &mut |job| {
+        Ok(is_complete(job)? || job.status.as_ref().and_then(|status| status.ready) == Some(pods))
+    })
+    .await
 }
 
 type IsDone<'a> = &'a mut (dyn FnMut(&Job) -> anyhow::Result<bool> + Send);
 
 /// Watches one Job until `is_done`, ignoring other Jobs in the namespace.
 async fn watch_job(jobs: &Api<Job>, created: Job, is_done: IsDone<'_>) -> anyhow::Result<()> {
-    let (uid, version) = (created.metadata.uid, created.metadata.resource_version.unwrap_or_default());
-    watch_until_done(jobs, version, 1, &mut |job| Ok(job.metadata.uid == uid && is_done(job)?)).await
+    let (uid, version) =
+        (created.metadata.uid, created.metadata.resource_version.unwrap_or_default());
+    watch_until_done(jobs, version, 1, &mut |job| Ok(job.metadata.uid == uid && is_done(job)?))
+        .await
 }
 
 /// Watches until `count` Jobs are done. `is_done` is called for every version of each.
-async fn watch_until_done(jobs: &Api<Job>, mut version: String, count: usize, is_done: IsDone<'_>) -> anyhow::Result<()> {
+async fn watch_until_done(
+    jobs: &Api<Job>,
+    mut version: String,
+    count: usize,
+    is_done: IsDone<'_>,
+) -> anyhow::Result<()> {
     let mut complete: BTreeMap<String, ()> = BTreeMap::new();
     loop {
         let mut events = jobs.watch(&WatchParams::default(), &version).await?.boxed();
@@ -99,12 +123,23 @@ async fn watch_until_done(jobs: &Api<Job>, mut version: String, count: usize, is
 async fn create_unschedulable_pods(jobs: &Api<Job>, pods: u32) -> anyhow::Result<()> {
     let size = i32::try_from(pods).context("--behind: too many Pods")?;
     let mut job = job("backlog", size, size, "NonIndexed")?;
-    let template = job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).expect("`job` sets a Pod template");
+    let template = job
+        .spec
+        .as_mut()
+        .and_then(|spec| spec.template.spec.as_mut())
+        .expect("`job` sets a Pod template");
     template.node_selector = Some([("bench.piecework.dev/nowhere".into(), "true".into())].into());
-    let mut version = jobs.create(&PostParams::default(), &job).await?.metadata.resource_version.unwrap_or_default();
-    let (api, mut unschedulable) = (Api::<Pod>::default_namespaced(jobs.clone().into_client()), BTreeSet::new());
+    let mut version = jobs
+        .create(&PostParams::default(), &job)
+        .await?
+        .metadata
+        .resource_version
+        .unwrap_or_default();
+    let (api, mut unschedulable) =
+        (Api::<Pod>::default_namespaced(jobs.clone().into_client()), BTreeSet::new());
     loop {
-        let mut events = api.watch(&WatchParams::default().labels("job-name=backlog"), &version).await?.boxed();
+        let mut events =
+            api.watch(&WatchParams::default().labels("job-name=backlog"), &version).await?.boxed();
         while let Some(event) = events.try_next().await? {
             if let WatchEvent::Error(status) = &event {
                 bail!("the Pod watch failed: {}", status.message);
@@ -122,11 +157,17 @@ async fn create_unschedulable_pods(jobs: &Api<Job>, pods: u32) -> anyhow::Result
 }
 
 /// Measures one Indexed Job.
-pub async fn run_indexed_job(cluster: &BenchCluster, options: &JobOptions) -> anyhow::Result<Vec<Measurement>> {
+pub async fn run_indexed_job(
+    cluster: &BenchCluster,
+    options: &JobOptions,
+) -> anyhow::Result<Vec<Measurement>> {
     let jobs: Api<Job> = Api::default_namespaced(cluster.client().await?);
     let job = job("one", options.completions, options.parallelism, "Indexed")?;
     if options.quota {
-        let quota = json!({"metadata": {"name": "all"}, "spec": {"hard": {"pods": options.completions.to_string()}}});
+        let quota = json!({
+            "metadata": {"name": "all"},
+            "spec": {"hard": {"pods": options.completions.to_string()}},
+        });
         let quotas: Api<ResourceQuota> = Api::default_namespaced(cluster.client().await?);
         quotas.create(&PostParams::default(), &serde_json::from_value(quota)?).await?;
     }
@@ -135,8 +176,10 @@ pub async fn run_indexed_job(cluster: &BenchCluster, options: &JobOptions) -> an
     }
     let (mut largest_status, mut peak_halfway) = (0, None);
     let mut observe = |job: &Job| {
-        largest_status = largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
-        if job.status.as_ref().and_then(|status| status.succeeded) >= Some(options.completions / 2) {
+        largest_status =
+            largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
+        if job.status.as_ref().and_then(|status| status.succeeded) >= Some(options.completions / 2)
+        {
             peak_halfway.get_or_insert_with(|| own_memory_mib("VmHWM"));
         }
         is_complete(job)
@@ -147,42 +190,87 @@ pub async fn run_indexed_job(cluster: &BenchCluster, options: &JobOptions) -> an
     let (time, used) = (start.elapsed(), own_cpu_time().saturating_sub(used_before));
     let status = jobs.get_status("one").await?.status.unwrap_or_default();
     if status.succeeded != Some(options.completions) {
-        bail!("the Job reports {:?} succeeded Pods, expected {}", status.succeeded, options.completions);
+        bail!(
+            "the Job reports {:?} succeeded Pods, expected {}",
+            status.succeeded,
+            options.completions
+        );
     }
-    let behind = options.behind.map(|pods| format!(", behind {pods} unschedulable Pods")).unwrap_or_default();
+    let behind = options
+        .behind
+        .map(|pods| format!(", behind {pods} unschedulable Pods"))
+        .unwrap_or_default();
     let suffix = if options.quota { ", under a quota" } else { &behind };
-    let label = format!("one Indexed Job, {} completions, parallelism {}{suffix}", options.completions, options.parallelism);
+    let label = format!(
+        "one Indexed Job, {} completions, parallelism {}{suffix}",
+        options.completions, options.parallelism
+    );
     let mut measurements = vec![
         Measurement::new(format!("{label}: create to Complete"), time.as_secs_f64(), "s"),
-        Measurement::new(format!("{label}: rate"), rate(f64::from(options.completions), time), "Pods/s"),
+        Measurement::new(
+            format!("{label}: rate"),
+            rate(f64::from(options.completions), time),
+            "Pods/s",
+        ),
         Measurement::new(format!("{label}: largest status"), largest_status as f64, "bytes"),
     ];
     if cluster.is_in_this_process() {
         measurements.extend([
-            Measurement::new(format!("{label}: CPU time per Pod"), 1000.0 / rate(f64::from(options.completions), used), "ms"),
-            Measurement::new(format!("{label}: peak RSS of the first half"), peak_halfway.unwrap_or_default(), "MiB"),
-            Measurement::new(format!("{label}: peak RSS, server and simulated nodes"), own_memory_mib("VmHWM"), "MiB"),
-            Measurement::new(format!("{label}: anonymous memory at the end"), own_memory_mib("RssAnon"), "MiB"),
+            Measurement::new(
+                format!("{label}: CPU time per Pod"),
+                1000.0 / rate(f64::from(options.completions), used),
+                "ms",
+            ),
+            Measurement::new(
+                format!("{label}: peak RSS of the first half"),
+                peak_halfway.unwrap_or_default(),
+                "MiB",
+            ),
+            Measurement::new(
+                format!("{label}: peak RSS, server and simulated nodes"),
+                own_memory_mib("VmHWM"),
+                "MiB",
+            ),
+            Measurement::new(
+                format!("{label}: anonymous memory at the end"),
+                own_memory_mib("RssAnon"),
+                "MiB",
+            ),
         ]);
     }
     Ok(measurements)
 }
 
 /// Measures many single-Pod Jobs submitted by concurrent clients.
-pub async fn run_many_jobs(cluster: &BenchCluster, options: &JobsOptions) -> anyhow::Result<Vec<Measurement>> {
+pub async fn run_many_jobs(
+    cluster: &BenchCluster,
+    options: &JobsOptions,
+) -> anyhow::Result<Vec<Measurement>> {
     let watch_api: Api<Job> = Api::default_namespaced(cluster.client().await?);
-    let version = watch_api.list(&Default::default()).await?.metadata.resource_version.unwrap_or_default();
+    let version =
+        watch_api.list(&Default::default()).await?.metadata.resource_version.unwrap_or_default();
     let count = usize::try_from(options.jobs).context("too many Jobs")?;
     let start = Instant::now();
-    let mut is_done = |job: &Job| Ok(job.metadata.name.as_ref().is_some_and(|name| name.starts_with(JOB_NAME_PREFIX)) && is_complete(job)?);
-    let done = tokio::spawn(async move { watch_until_done(&watch_api, version, count, &mut is_done).await });
+    let mut is_done = |job: &Job| {
+        Ok(job.metadata.name.as_ref().is_some_and(|name| name.starts_with(JOB_NAME_PREFIX))
+            && is_complete(job)?)
+    };
+    let done =
+        tokio::spawn(
+            async move { watch_until_done(&watch_api, version, count, &mut is_done).await },
+        );
     let mut clients = JoinSet::new();
     for client in 0..options.clients {
         let jobs: Api<Job> = Api::default_namespaced(cluster.client().await?);
-        let (total, step) = (options.jobs, usize::try_from(options.clients.max(1)).context("too many clients")?);
+        let (total, step) =
+            (options.jobs, usize::try_from(options.clients.max(1)).context("too many clients")?);
         clients.spawn(async move {
             for number in (client..total).step_by(step) {
-                jobs.create(&PostParams::default(), &job(&format!("{JOB_NAME_PREFIX}{number}"), 1, 1, "NonIndexed")?).await?;
+                jobs.create(
+                    &PostParams::default(),
+                    &job(&format!("{JOB_NAME_PREFIX}{number}"), 1, 1, "NonIndexed")?,
+                )
+                .await?;
             }
             anyhow::Ok(())
         });
@@ -200,8 +288,16 @@ pub async fn run_many_jobs(cluster: &BenchCluster, options: &JobsOptions) -> any
         Measurement::new(format!("{label}: rate"), rate(f64::from(options.jobs), time), "Jobs/s"),
     ];
     if cluster.is_in_this_process() {
-        measurements.push(Measurement::new(format!("{label}: peak RSS, server and simulated nodes"), own_memory_mib("VmHWM"), "MiB"));
-        measurements.push(Measurement::new(format!("{label}: anonymous memory at the end"), own_memory_mib("RssAnon"), "MiB"));
+        measurements.push(Measurement::new(
+            format!("{label}: peak RSS, server and simulated nodes"),
+            own_memory_mib("VmHWM"),
+            "MiB",
+        ));
+        measurements.push(Measurement::new(
+            format!("{label}: anonymous memory at the end"),
+            own_memory_mib("RssAnon"),
+            "MiB",
+        ));
     }
     Ok(measurements)
 }

@@ -39,16 +39,26 @@ pub async fn run(workload: &Workload, options: &BenchOptions) -> anyhow::Result<
 }
 
 /// Runs one round and cleans up even if interrupted, because the store can reach several GiB.
-async fn run_round(workload: &Workload, options: &BenchOptions, interrupted: watch::Receiver<bool>) -> anyhow::Result<Vec<Measurement>> {
+async fn run_round(
+    workload: &Workload,
+    options: &BenchOptions,
+    interrupted: watch::Receiver<bool>,
+) -> anyhow::Result<Vec<Measurement>> {
     let work_dir = options.work_dir.as_deref();
     let (servers, cluster, nodes) = match workload {
         Workload::Job(job) => (&job.servers, job.cluster.kubeconfig.as_deref(), job.nodes.nodes),
-        Workload::Jobs { jobs, cluster } => (&jobs.servers, cluster.kubeconfig.as_deref(), jobs.nodes.nodes),
+        Workload::Jobs { jobs, cluster } => {
+            (&jobs.servers, cluster.kubeconfig.as_deref(), jobs.nodes.nodes)
+        }
         Workload::Footprint(jobs) => (&jobs.servers, None, jobs.nodes.nodes),
         Workload::Writes(writes) => (&writes.servers, writes.cluster.kubeconfig.as_deref(), 0),
         Workload::Overload(overload) => (&overload.servers, None, overload.nodes.nodes),
-        Workload::Watches(watches) => return run_until_interrupted(interrupted, watches::run(watches, work_dir)).await,
-        Workload::Containers(containers) => return containers::run(containers, work_dir, interrupted).await,
+        Workload::Watches(watches) => {
+            return run_until_interrupted(interrupted, watches::run(watches, work_dir)).await;
+        }
+        Workload::Containers(containers) => {
+            return containers::run(containers, work_dir, interrupted).await;
+        }
     };
     if cluster.is_some() && options.rounds > 1 {
         bail!("--rounds cannot be used with --kubeconfig, because each round needs a new cluster");
@@ -59,7 +69,10 @@ async fn run_round(workload: &Workload, options: &BenchOptions, interrupted: wat
     measurements
 }
 
-async fn measure(bench_cluster: &BenchCluster, workload: &Workload) -> anyhow::Result<Vec<Measurement>> {
+async fn measure(
+    bench_cluster: &BenchCluster,
+    workload: &Workload,
+) -> anyhow::Result<Vec<Measurement>> {
     match workload {
         Workload::Job(job) => jobs::run_indexed_job(bench_cluster, job).await,
         Workload::Jobs { jobs, .. } => jobs::run_many_jobs(bench_cluster, jobs).await,
@@ -70,7 +83,10 @@ async fn measure(bench_cluster: &BenchCluster, workload: &Workload) -> anyhow::R
     }
 }
 
-async fn run_until_interrupted<T>(mut interrupted: watch::Receiver<bool>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+async fn run_until_interrupted<T>(
+    mut interrupted: watch::Receiver<bool>,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     tokio::select! {
         biased;
         _ = interrupted.wait_for(|interrupted| *interrupted) => bail!("interrupted"),

@@ -86,7 +86,11 @@ impl ResponseCounts {
             Ok(_) => self.succeeded += 1,
             // A 429 without a retry delay counts as an error.
             Err(kube::Error::Api(status))
-                if status.code == 429 && status.details.as_ref().is_some_and(|details| details.retry_after_seconds > 0) =>
+                if status.code == 429
+                    && status
+                        .details
+                        .as_ref()
+                        .is_some_and(|details| details.retry_after_seconds > 0) =>
             {
                 self.throttled += 1;
             }
@@ -96,7 +100,10 @@ impl ResponseCounts {
     }
 }
 
-pub async fn run(bench_cluster: &BenchCluster, options: &OverloadOptions) -> anyhow::Result<Vec<Measurement>> {
+pub async fn run(
+    bench_cluster: &BenchCluster,
+    options: &OverloadOptions,
+) -> anyhow::Result<Vec<Measurement>> {
     let bystander = build_client(bench_cluster, "bystander", options.http2).await?;
     prepare(bystander.clone(), options.flood).await?;
     let before = own_memory_mib("VmRSS");
@@ -107,14 +114,40 @@ pub async fn run(bench_cluster: &BenchCluster, options: &OverloadOptions) -> any
         for stream in 0..options.requests {
             let (client, name) = (client.clone(), format!("flood-{number}-{stream}"));
             match options.flood {
-                Flood::ConfigMaps => flood.spawn(create(Api::namespaced(client, NAMESPACE), config_map(""), name, deadline)),
-                Flood::Jobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), job("", 1, 1, "NonIndexed")?, name, deadline)),
-                Flood::LargeJobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), large_job()?, name, deadline)),
-                Flood::Lists => flood.spawn(read(client, ConfigMap::url_path(&(), Some(NAMESPACE)), deadline)),
+                Flood::ConfigMaps => flood.spawn(create(
+                    Api::namespaced(client, NAMESPACE),
+                    config_map(""),
+                    name,
+                    deadline,
+                )),
+                Flood::Jobs => flood.spawn(create(
+                    Api::namespaced(client, NAMESPACE),
+                    job("", 1, 1, "NonIndexed")?,
+                    name,
+                    deadline,
+                )),
+                Flood::LargeJobs => flood.spawn(create(
+                    Api::namespaced(client, NAMESPACE),
+                    large_job()?,
+                    name,
+                    deadline,
+                )),
+                Flood::Lists => {
+                    flood.spawn(read(client, ConfigMap::url_path(&(), Some(NAMESPACE)), deadline))
+                }
                 Flood::UnreadLists => flood.spawn(list_without_reading(client, deadline)),
-                Flood::Reads => flood.spawn(read(client, format!("{}/{NAMESPACE}", Namespace::url_path(&(), None)), deadline)),
+                Flood::Reads => flood.spawn(read(
+                    client,
+                    format!("{}/{NAMESPACE}", Namespace::url_path(&(), None)),
+                    deadline,
+                )),
                 Flood::Watches => flood.spawn(watch(client, deadline)),
-                Flood::LargePods => flood.spawn(create(Api::namespaced(client, NAMESPACE), job_of_large_pods()?, name, deadline)),
+                Flood::LargePods => flood.spawn(create(
+                    Api::namespaced(client, NAMESPACE),
+                    job_of_large_pods()?,
+                    name,
+                    deadline,
+                )),
             };
         }
     }
@@ -131,34 +164,72 @@ pub async fn run(bench_cluster: &BenchCluster, options: &OverloadOptions) -> any
     let peak = own_memory_mib("VmHWM");
     let anonymous = own_memory_mib("RssAnon");
     let (stored, kind) = match options.flood {
-        Flood::ConfigMaps => (count_created(Api::<ConfigMap>::namespaced(bystander, NAMESPACE)).await?, "new ConfigMaps"),
-        Flood::Jobs => (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "new Jobs"),
-        Flood::LargeJobs => (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "large Jobs"),
+        Flood::ConfigMaps => (
+            count_created(Api::<ConfigMap>::namespaced(bystander, NAMESPACE)).await?,
+            "new ConfigMaps",
+        ),
+        Flood::Jobs => {
+            (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "new Jobs")
+        }
+        Flood::LargeJobs => {
+            (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "large Jobs")
+        }
         Flood::Lists => (succeeded, "large lists"),
         Flood::UnreadLists => (succeeded, "unread large lists"),
         Flood::Reads => (succeeded, "small objects"),
         Flood::Watches => (succeeded, "watches"),
-        Flood::LargePods => (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "Jobs of 500 large Pods"),
+        Flood::LargePods => (
+            count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?,
+            "Jobs of 500 large Pods",
+        ),
     };
     ensure!(stored >= succeeded, "{succeeded} objects were acknowledged, but only {stored} exist");
     let OverloadOptions { clients, requests, seconds, servers, .. } = options;
-    let (protocol, limit) = (if options.http2 { " over HTTP/2" } else { "" }, servers.store.store_limit >> 20);
-    let label = format!("{clients} clients x {requests} concurrent requests for {kind}{protocol}, {seconds} s, {limit} MiB store");
+    let (protocol, limit) =
+        (if options.http2 { " over HTTP/2" } else { "" }, servers.store.store_limit >> 20);
+    let label = format!(
+        "{clients} clients x {requests} concurrent requests for {kind}{protocol}, {seconds} s, \
+         {limit} MiB store"
+    );
     let (mut read_latencies, mut job_latencies) = (read_latencies?, job_latencies?);
     Ok(vec![
-        Measurement::new(format!("{label}: successful requests"), succeeded as f64 / f64::from(options.seconds), "1/s"),
+        Measurement::new(
+            format!("{label}: successful requests"),
+            succeeded as f64 / f64::from(options.seconds),
+            "1/s",
+        ),
         Measurement::new(format!("{label}: rejected with 429"), throttled as f64, ""),
-        Measurement::new(format!("{label}: bystander read, median"), quantile(&mut read_latencies, 0.5), "ms"),
-        Measurement::new(format!("{label}: bystander read, p99"), quantile(&mut read_latencies, 0.99), "ms"),
-        Measurement::new(format!("{label}: bystander Job, median"), quantile(&mut job_latencies, 0.5), "ms"),
-        Measurement::new(format!("{label}: maximum node heartbeat age (interval 10 s)"), heartbeat_age?, "s"),
+        Measurement::new(
+            format!("{label}: bystander read, median"),
+            quantile(&mut read_latencies, 0.5),
+            "ms",
+        ),
+        Measurement::new(
+            format!("{label}: bystander read, p99"),
+            quantile(&mut read_latencies, 0.99),
+            "ms",
+        ),
+        Measurement::new(
+            format!("{label}: bystander Job, median"),
+            quantile(&mut job_latencies, 0.5),
+            "ms",
+        ),
+        Measurement::new(
+            format!("{label}: maximum node heartbeat age (interval 10 s)"),
+            heartbeat_age?,
+            "s",
+        ),
         Measurement::new(format!("{label}: peak RSS growth"), peak - before, "MiB"),
         Measurement::new(format!("{label}: anonymous memory at the end"), anonymous, "MiB"),
     ])
 }
 
 /// Builds a client. All clients authenticate as the same user, as with a shared kubeconfig.
-async fn build_client(bench_cluster: &BenchCluster, user_agent: &'static str, http2: bool) -> anyhow::Result<kube::Client> {
+async fn build_client(
+    bench_cluster: &BenchCluster,
+    user_agent: &'static str,
+    http2: bool,
+) -> anyhow::Result<kube::Client> {
     let mut config = bench_cluster.next_config().await?;
     config.headers.push((USER_AGENT, HeaderValue::from_static(user_agent)));
     // kube would retry a 429 itself, so it would not be counted.
@@ -172,13 +243,21 @@ async fn build_client(bench_cluster: &BenchCluster, user_agent: &'static str, ht
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    let connection = Client::builder(TokioExecutor::new()).http2_only(true).build(HttpsConnector::from((tcp, tls)));
-    let service = ServiceBuilder::new().layer(config.base_uri_layer()).layer(config.extra_headers_layer()?).service(connection);
+    let connection = Client::builder(TokioExecutor::new())
+        .http2_only(true)
+        .build(HttpsConnector::from((tcp, tls)));
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .layer(config.extra_headers_layer()?)
+        .service(connection);
     Ok(kube::Client::new(service, config.default_namespace))
 }
 
 fn config_map(name: &str) -> ConfigMap {
-    let mut map = ConfigMap { data: Some(BTreeMap::from([("data".to_owned(), "x".repeat(BYTES))])), ..ConfigMap::default() };
+    let mut map = ConfigMap {
+        data: Some(BTreeMap::from([("data".to_owned(), "x".repeat(BYTES))])),
+        ..ConfigMap::default()
+    };
     map.metadata.name = Some(name.to_owned());
     map
 }
@@ -188,16 +267,28 @@ fn large_job() -> anyhow::Result<Job> {
     let spec = large.spec.as_mut().context("the Job has no spec")?;
     spec.suspend = Some(true);
     for container in spec.template.spec.iter_mut().flat_map(|pod| &mut pod.containers) {
-        container.env = Some((0..VARIABLES).map(|number| EnvVar { name: format!("V{number}"), ..EnvVar::default() }).collect());
+        container.env = Some(
+            (0..VARIABLES)
+                .map(|number| EnvVar { name: format!("V{number}"), ..EnvVar::default() })
+                .collect(),
+        );
     }
     Ok(large)
 }
 
 fn job_of_large_pods() -> anyhow::Result<Job> {
     let mut large = job("", 500, 500, "NonIndexed")?;
-    let pod = large.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).context("the Job has no Pod template")?;
+    let pod = large
+        .spec
+        .as_mut()
+        .and_then(|spec| spec.template.spec.as_mut())
+        .context("the Job has no Pod template")?;
     pod.node_selector = Some(BTreeMap::from([("nowhere".to_owned(), String::new())]));
-    pod.volumes = Some((0..VOLUMES).map(|number| Volume { name: format!("v{number}"), ..Volume::default() }).collect());
+    pod.volumes = Some(
+        (0..VOLUMES)
+            .map(|number| Volume { name: format!("v{number}"), ..Volume::default() })
+            .collect(),
+    );
     Ok(large)
 }
 
@@ -208,11 +299,18 @@ async fn prepare(client: kube::Client, flood: Flood) -> kube::Result<()> {
     Api::all(client.clone()).create(&params, &namespace).await?;
     let maps = Api::namespaced(client, NAMESPACE);
     let listed = if matches!(flood, Flood::Lists | Flood::UnreadLists) { LIST_SIZE } else { 0 };
-    let add = async |number| maps.create(&params, &config_map(&format!("listed-{number}"))).await.map(drop);
+    let add = async |number| {
+        maps.create(&params, &config_map(&format!("listed-{number}"))).await.map(drop)
+    };
     stream::iter(0..listed).map(Ok).try_for_each_concurrent(SETUP_CONCURRENCY, add).await
 }
 
-async fn create<K>(objects: Api<K>, mut object: K, name: String, deadline: Instant) -> anyhow::Result<ResponseCounts>
+async fn create<K>(
+    objects: Api<K>,
+    mut object: K,
+    name: String,
+    deadline: Instant,
+) -> anyhow::Result<ResponseCounts>
 where
     K: Resource + Clone + Debug + Serialize + DeserializeOwned,
 {
@@ -225,14 +323,25 @@ where
 }
 
 /// Counts the stored objects that the flood created.
-async fn count_created<K: Resource + Clone + Debug + DeserializeOwned>(objects: Api<K>) -> kube::Result<usize> {
+async fn count_created<K: Resource + Clone + Debug + DeserializeOwned>(
+    objects: Api<K>,
+) -> kube::Result<usize> {
     let all = objects.list_metadata(&ListParams::default()).await?;
-    Ok(all.items.iter().filter_map(|object| object.metadata.name.as_deref()).filter(|name| name.starts_with("flood-")).count())
+    Ok(all
+        .items
+        .iter()
+        .filter_map(|object| object.metadata.name.as_deref())
+        .filter(|name| name.starts_with("flood-"))
+        .count())
 }
 
 /// Reads `path` repeatedly, discarding the bodies so that they do not inflate the memory
 /// measurement.
-async fn read(client: kube::Client, path: String, deadline: Instant) -> anyhow::Result<ResponseCounts> {
+async fn read(
+    client: kube::Client,
+    path: String,
+    deadline: Instant,
+) -> anyhow::Result<ResponseCounts> {
     let mut counts = ResponseCounts::default();
     while Instant::now() < deadline {
         let request = http::Request::get(&path).body(Vec::new())?;
@@ -248,10 +357,14 @@ async fn read(client: kube::Client, path: String, deadline: Instant) -> anyhow::
     Ok(counts)
 }
 
-async fn list_without_reading(client: kube::Client, deadline: Instant) -> anyhow::Result<ResponseCounts> {
+async fn list_without_reading(
+    client: kube::Client,
+    deadline: Instant,
+) -> anyhow::Result<ResponseCounts> {
     let (mut counts, mut unread) = (ResponseCounts::default(), Vec::new());
     loop {
-        let request = http::Request::get(ConfigMap::url_path(&(), Some(NAMESPACE))).body(Vec::new())?;
+        let request =
+            http::Request::get(ConfigMap::url_path(&(), Some(NAMESPACE))).body(Vec::new())?;
         match tokio::time::timeout_at(deadline, client.request_stream(request)).await {
             Err(_) => return Ok(counts),
             // The server closed the connection because of another unread response.
@@ -290,10 +403,16 @@ async fn measure_reads(nodes: Api<Node>, deadline: Instant) -> anyhow::Result<Ve
         let start = Instant::now();
         let all = nodes.list(&ListParams::default()).await?;
         let elapsed = start.elapsed();
-        times.extend(std::iter::repeat_n(elapsed.as_secs_f64() * 1000.0, 1 + elapsed.div_duration_f64(READ_INTERVAL) as usize));
+        times.extend(std::iter::repeat_n(
+            elapsed.as_secs_f64() * 1000.0,
+            1 + elapsed.div_duration_f64(READ_INTERVAL) as usize,
+        ));
         for node in all.items {
             let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
-            if conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status != "True") {
+            if conditions
+                .iter()
+                .any(|condition| condition.type_ == "Ready" && condition.status != "True")
+            {
                 bail!("node {} is no longer ready", node.metadata.name.unwrap_or_default());
             }
         }
@@ -307,8 +426,14 @@ async fn max_heartbeat_age(leases: Api<Lease>, deadline: Instant) -> anyhow::Res
     let mut longest = 0.0_f64;
     while Instant::now() < deadline {
         let now = SystemClock.now();
-        let renewals = leases.list(&ListParams::default()).await?.into_iter().filter_map(|lease| lease.spec?.renew_time);
-        longest = renewals.map(|renewed| now.duration_since(renewed.0).as_secs_f64()).fold(longest, f64::max);
+        let renewals = leases
+            .list(&ListParams::default())
+            .await?
+            .into_iter()
+            .filter_map(|lease| lease.spec?.renew_time);
+        longest = renewals
+            .map(|renewed| now.duration_since(renewed.0).as_secs_f64())
+            .fold(longest, f64::max);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(longest)
@@ -319,9 +444,19 @@ async fn measure_jobs(jobs: Api<Job>, deadline: Instant) -> anyhow::Result<Vec<f
     let mut times = Vec::new();
     while Instant::now() < deadline {
         let start = Instant::now();
-        let created = match jobs.create(&PostParams::default(), &job(&format!("other-{}", times.len()), 1, 1, "NonIndexed")?).await {
+        let created = match jobs
+            .create(
+                &PostParams::default(),
+                &job(&format!("other-{}", times.len()), 1, 1, "NonIndexed")?,
+            )
+            .await
+        {
             // With a low limit, the bystander's own Jobs soon count as filling the store.
-            Err(kube::Error::Api(status)) if status.code == 429 && status.message.ends_with("-limit") => break,
+            Err(kube::Error::Api(status))
+                if status.code == 429 && status.message.ends_with("-limit") =>
+            {
+                break;
+            }
             created => created?,
         };
         wait_complete(&jobs, created).await?;

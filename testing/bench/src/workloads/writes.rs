@@ -18,7 +18,10 @@ use crate::{
     report::{Measurement, quantile},
 };
 
-pub async fn run(bench_cluster: &BenchCluster, options: &WritesOptions) -> anyhow::Result<Vec<Measurement>> {
+pub async fn run(
+    bench_cluster: &BenchCluster,
+    options: &WritesOptions,
+) -> anyhow::Result<Vec<Measurement>> {
     let data = "x".repeat(options.bytes);
     let mut writers = Vec::new();
     for _ in 0..options.clients {
@@ -47,7 +50,10 @@ pub async fn run(bench_cluster: &BenchCluster, options: &WritesOptions) -> anyho
         latencies.extend(task.context("a client task panicked")??);
     }
     let seconds = start.elapsed().as_secs_f64();
-    let label = format!("durable writes of {} bytes by {} clients over TLS", options.bytes, options.clients);
+    let label = format!(
+        "durable writes of {} bytes by {} clients over TLS",
+        options.bytes, options.clients
+    );
     Ok(vec![
         Measurement::new(format!("{label}: rate"), f64::from(options.writes) / seconds, "writes/s"),
         Measurement::new(format!("{label}: median"), quantile(&mut latencies, 0.5), "ms"),
@@ -64,14 +70,20 @@ struct Writer {
 impl Writer {
     fn new(config: &kube::Config) -> anyhow::Result<Self> {
         let uri = format!("{}api/v1/namespaces/default/configmaps", config.cluster_url).parse()?;
-        Ok(Writer { client: Client::builder(TokioExecutor::new()).build(config.rustls_https_connector()?), uri })
+        Ok(Writer {
+            client: Client::builder(TokioExecutor::new()).build(config.rustls_https_connector()?),
+            uri,
+        })
     }
 
     /// Creates a ConfigMap and waits until it is durable. `name` and `data` must not need JSON
     /// escaping.
     async fn create(&self, name: &str, data: &str) -> anyhow::Result<()> {
-        let object = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"data":"{data}"}}}}"#);
-        let request = Request::post(self.uri.clone()).header(header::CONTENT_TYPE, "application/json");
+        let object = format!(
+            r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"data":"{data}"}}}}"#
+        );
+        let request =
+            Request::post(self.uri.clone()).header(header::CONTENT_TYPE, "application/json");
         let response = self.client.request(request.body(Full::new(object.into()))?).await?;
         let status = response.status();
         let body = response.into_body().collect().await?.to_bytes();

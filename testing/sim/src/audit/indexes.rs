@@ -6,45 +6,88 @@
 use serde_json::Value;
 
 use super::{
-    Audit, Violation, violated,
-    object::{is_indexed, parse_indexes, as_i64, as_str},
+    Audit, Violation,
+    object::{as_i64, as_str, is_indexed, parse_indexes},
+    violated,
 };
 
 impl Audit {
-    pub(super) fn check_index_lists(&self, job: &str, before: &Value, after: &Value) -> Result<(), Violation> {
+    pub(super) fn check_index_lists(
+        &self,
+        job: &str,
+        before: &Value,
+        after: &Value,
+    ) -> Result<(), Violation> {
         let name = as_str(&after["metadata"]["name"]);
-        let lists = |object: &Value| (parse_indexes(&object["status"]["completedIndexes"]), parse_indexes(&object["status"]["failedIndexes"]));
+        let lists = |object: &Value| {
+            (
+                parse_indexes(&object["status"]["completedIndexes"]),
+                parse_indexes(&object["status"]["failedIndexes"]),
+            )
+        };
         let ((was_completed, was_failed), (completed, failed)) = (lists(before), lists(after));
         if !is_indexed(after) {
-            return if completed.is_empty() && failed.is_empty() { Ok(()) } else { violated("only Indexed Jobs have indexes", name) };
+            return if completed.is_empty() && failed.is_empty() {
+                Ok(())
+            } else {
+                violated("only Indexed Jobs have indexes", name)
+            };
         }
         if before["status"] == after["status"] {
             return Ok(());
         }
         let limit = as_i64(&after["spec"]["completions"]);
         if !completed.is_disjoint(&failed) {
-            return violated("no index is both completed and failed", format!("Job {name}: {completed:?} and {failed:?}"));
+            return violated(
+                "no index is both completed and failed",
+                format!("Job {name}: {completed:?} and {failed:?}"),
+            );
         }
         let succeeded = as_i64(&after["status"]["succeeded"]);
         if succeeded != completed.len() as i64 {
-            return violated("one counted success per index", format!("Job {name}: succeeded {succeeded}, completed {completed:?}"));
+            return violated(
+                "one counted success per index",
+                format!("Job {name}: succeeded {succeeded}, completed {completed:?}"),
+            );
         }
         // The controller may act on a stale spec, so any past `completions` value can justify
         // dropping an index.
         let smallest = self.jobs.get(job).map_or(limit, |record| record.min_completions);
-        if let Some(lost) = was_completed.difference(&completed).chain(was_failed.difference(&failed)).find(|index| **index < smallest) {
-            return violated("finished indexes stay finished", format!("Job {name} lost index {lost}"));
+        if let Some(lost) = was_completed
+            .difference(&completed)
+            .chain(was_failed.difference(&failed))
+            .find(|index| **index < smallest)
+        {
+            return violated(
+                "finished indexes stay finished",
+                format!("Job {name} lost index {lost}"),
+            );
         }
         for index in completed.difference(&was_completed) {
-            let owned = self.pods.values().filter(|pod| pod.job.as_deref() == Some(job) && pod.index == Some(*index));
+            let owned = self
+                .pods
+                .values()
+                .filter(|pod| pod.job.as_deref() == Some(job) && pod.index == Some(*index));
             if !owned.into_iter().any(|pod| pod.phase == "Succeeded") {
-                return violated("an index is completed by a Pod that succeeded", format!("Job {name}: index {index}"));
+                return violated(
+                    "an index is completed by a Pod that succeeded",
+                    format!("Job {name}: index {index}"),
+                );
             }
         }
         for index in failed.difference(&was_failed) {
-            let owned = self.pods.values().filter(|pod| pod.job.as_deref() == Some(job) && pod.index == Some(*index));
-            if !owned.into_iter().any(|pod| pod.phase == "Failed" || pod.was_deleting || !pod.present) {
-                return violated("a failed index has a failed Pod", format!("Job {name}: index {index}"));
+            let owned = self
+                .pods
+                .values()
+                .filter(|pod| pod.job.as_deref() == Some(job) && pod.index == Some(*index));
+            if !owned
+                .into_iter()
+                .any(|pod| pod.phase == "Failed" || pod.was_deleting || !pod.present)
+            {
+                return violated(
+                    "a failed index has a failed Pod",
+                    format!("Job {name}: index {index}"),
+                );
             }
         }
         Ok(())

@@ -7,9 +7,11 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
-    Audit, Violation, violated,
-    object::{condition, controller, is_deleting, is_finished, is_indexed, as_i64, as_str, string_set},
-    policy,
+    Audit, Violation,
+    object::{
+        as_i64, as_str, condition, controller, is_deleting, is_finished, is_indexed, string_set,
+    },
+    policy, violated,
 };
 
 /// The audited history of one Job.
@@ -33,7 +35,11 @@ pub struct JobRecord {
 const LISTS: [(&str, bool); 2] = [("succeeded", true), ("failed", false)];
 
 impl Audit {
-    pub(super) fn check_job(&mut self, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
+    pub(super) fn check_job(
+        &mut self,
+        before: Option<&Value>,
+        after: Option<&Value>,
+    ) -> Result<(), Violation> {
         let Some(newest) = after.or(before) else { return Ok(()) };
         let uid = as_str(&newest["metadata"]["uid"]).to_owned();
         let name = as_str(&newest["metadata"]["name"]).to_owned();
@@ -41,9 +47,13 @@ impl Audit {
         record.name = name;
         record.present = after.is_some();
         let Some(after) = after else { return Ok(()) };
-        let (parallelism, completions) = (after["spec"]["parallelism"].as_i64().unwrap_or(1), as_i64(&after["spec"]["completions"]));
+        let (parallelism, completions) = (
+            after["spec"]["parallelism"].as_i64().unwrap_or(1),
+            as_i64(&after["spec"]["completions"]),
+        );
         record.max_parallelism = record.max_parallelism.max(parallelism);
-        record.min_completions = if before.is_none() { completions } else { record.min_completions.min(completions) };
+        record.min_completions =
+            if before.is_none() { completions } else { record.min_completions.min(completions) };
         record.was_deleting |= is_deleting(after);
         record.finished |= is_finished(after);
         record.succeeded = as_i64(&after["status"]["succeeded"]);
@@ -53,8 +63,13 @@ impl Audit {
         }
         let null = Value::Null;
         let before = before.unwrap_or(&null);
-        if is_externally_managed(after) && after["status"].as_object().is_some_and(|status| !status.is_empty()) {
-            return violated("externally managed Jobs are not reconciled", format!("{}: {}", after["metadata"]["name"], after["status"]));
+        if is_externally_managed(after)
+            && after["status"].as_object().is_some_and(|status| !status.is_empty())
+        {
+            return violated(
+                "externally managed Jobs are not reconciled",
+                format!("{}: {}", after["metadata"]["name"], after["status"]),
+            );
         }
         self.check_deletion(before, after)?;
         self.check_counters(&uid, before, after)?;
@@ -66,45 +81,78 @@ impl Audit {
     /// exempt.
     fn check_deletion(&self, before: &Value, after: &Value) -> Result<(), Violation> {
         let name = as_str(&after["metadata"]["name"]);
-        if !is_deleting(after) || is_deleting(before) || self.is_deletion_expected(name) || controller(after, "CronJob").is_some() {
+        if !is_deleting(after)
+            || is_deleting(before)
+            || self.is_deletion_expected(name)
+            || controller(after, "CronJob").is_some()
+        {
             return Ok(());
         }
         let ttl = after["spec"]["ttlSecondsAfterFinished"].as_i64();
-        let finished_at = condition(after, "Complete").or_else(|| condition(after, "Failed")).map(|finished_at| as_str(&finished_at["lastTransitionTime"]));
+        let finished_at = condition(after, "Complete")
+            .or_else(|| condition(after, "Failed"))
+            .map(|finished_at| as_str(&finished_at["lastTransitionTime"]));
         let time = |text: &str| text.parse::<Timestamp>().map(Timestamp::as_second).ok();
         // A Job stays visible for two seconds after creation, plus one because the timestamp is
         // truncated (spec/jobs.md 6).
-        let visible_until = |finished_at: i64| time(as_str(&after["metadata"]["creationTimestamp"])).map_or(0, |created| created.min(finished_at) + 3);
-        let due = finished_at.and_then(time).zip(ttl).map(|(finished_at, ttl)| (finished_at + ttl).max(visible_until(finished_at)));
+        let visible_until = |finished_at: i64| {
+            time(as_str(&after["metadata"]["creationTimestamp"]))
+                .map_or(0, |created| created.min(finished_at) + 3)
+        };
+        let due = finished_at
+            .and_then(time)
+            .zip(ttl)
+            .map(|(finished_at, ttl)| (finished_at + ttl).max(visible_until(finished_at)));
         match (due, time(as_str(&after["metadata"]["deletionTimestamp"]))) {
             (Some(due), Some(deleted)) if deleted >= due => Ok(()),
-            _ => violated("a Job is deleted only by its user or its TTL", format!("Job {name}: due at {due:?}")),
+            _ => violated(
+                "a Job is deleted only by its user or its TTL",
+                format!("Job {name}: due at {due:?}"),
+            ),
         }
     }
 
     /// Checks that a UID enters one uncounted list once, leaves it after the Pod's finalizer is
     /// removed, and then increments the counter by exactly one.
-    fn check_counters(&mut self, job: &str, before: &Value, after: &Value) -> Result<(), Violation> {
+    fn check_counters(
+        &mut self,
+        job: &str,
+        before: &Value,
+        after: &Value,
+    ) -> Result<(), Violation> {
         let name = as_str(&after["metadata"]["name"]).to_owned();
         let failing = condition(after, "FailureTarget").is_some();
         let only_terminal = policy::counts_only_terminal_pods(after);
         for (list, succeeded) in LISTS {
-            let uncounted = |object: &Value| string_set(&object["status"]["uncountedTerminatedPods"][list]);
+            let uncounted =
+                |object: &Value| string_set(&object["status"]["uncountedTerminatedPods"][list]);
             let (old, new) = (uncounted(before), uncounted(after));
-            let listed = after["status"]["uncountedTerminatedPods"][list].as_array().map_or(0, Vec::len);
+            let listed =
+                after["status"]["uncountedTerminatedPods"][list].as_array().map_or(0, Vec::len);
             if listed != new.len() {
-                return violated("a Pod is counted once", format!("Job {name}: duplicate UID in uncounted {list}"));
+                return violated(
+                    "a Pod is counted once",
+                    format!("Job {name}: duplicate UID in uncounted {list}"),
+                );
             }
             for uid in new.difference(&old) {
                 let record = self.jobs.entry(job.to_owned()).or_default();
                 if let Some(as_succeeded) = record.recorded.insert(uid.clone(), succeeded) {
                     return violated(
                         "a Pod is counted once",
-                        format!("Job {name}: Pod {uid} is recorded as {list} but was already recorded (succeeded: {as_succeeded})"),
+                        format!(
+                            "Job {name}: Pod {uid} is recorded as {list} but was already recorded \
+                             (succeeded: {as_succeeded})"
+                        ),
                     );
                 }
-                let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.job.as_deref() == Some(job)) else {
-                    return violated("only owned Pods are counted", format!("Job {name}: {uid} in {list}"));
+                let Some(pod) =
+                    self.pods.get_mut(uid).filter(|pod| pod.job.as_deref() == Some(job))
+                else {
+                    return violated(
+                        "only owned Pods are counted",
+                        format!("Job {name}: {uid} in {list}"),
+                    );
                 };
                 let is_valid = match pod.phase.as_str() {
                     // The Pod may have succeeded after the controller decided to count it as
@@ -113,12 +161,18 @@ impl Audit {
                     "Failed" => !succeeded,
                     // The policy may have changed since. Counting too late is caught by the final
                     // checks.
-                    _ => !succeeded && (!pod.present || failing || (pod.was_deleting && !only_terminal)),
+                    _ => {
+                        !succeeded
+                            && (!pod.present || failing || (pod.was_deleting && !only_terminal))
+                    }
                 };
                 if !is_valid {
                     return violated(
                         "a Pod is counted according to its phase",
-                        format!("Job {name}: Pod {} ({}) is recorded as {list}", pod.name, pod.phase),
+                        format!(
+                            "Job {name}: Pod {} ({}) is recorded as {list}",
+                            pod.name, pod.phase
+                        ),
                     );
                 }
                 pod.mark_recorded(job, succeeded, failing);
@@ -127,8 +181,15 @@ impl Audit {
             for uid in old.difference(&new) {
                 removed += 1;
                 // Like upstream, ignore Pods that the Job no longer controls.
-                if self.pods.get(uid).is_some_and(|pod| pod.present && pod.tracked && pod.controlled) {
-                    return violated("counters increase after finalizer removal", format!("Job {name}: Pod {uid} is still tracked"));
+                if self
+                    .pods
+                    .get(uid)
+                    .is_some_and(|pod| pod.present && pod.tracked && pod.controlled)
+                {
+                    return violated(
+                        "counters increase after finalizer removal",
+                        format!("Job {name}: Pod {uid} is still tracked"),
+                    );
                 }
                 self.jobs.entry(job.to_owned()).or_default().counted.insert(uid.clone());
             }
@@ -138,7 +199,12 @@ impl Audit {
                 continue;
             }
             if increase != removed {
-                return violated("counters increase by the UIDs removed", format!("Job {name}: {list} increased by {increase}, {removed} UIDs were removed"));
+                return violated(
+                    "counters increase by the UIDs removed",
+                    format!(
+                        "Job {name}: {list} increased by {increase}, {removed} UIDs were removed"
+                    ),
+                );
             }
         }
         Ok(())
@@ -151,16 +217,25 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
     let has = |object: &Value, kind: &str| condition(object, kind).is_some();
     let (complete, failed) = (has(after, "Complete"), has(after, "Failed"));
     if complete && failed {
-        return violated("a Job has one terminal condition", format!("Job {name} is Complete and Failed"));
+        return violated(
+            "a Job has one terminal condition",
+            format!("Job {name} is Complete and Failed"),
+        );
     }
     for kind in ["Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"] {
         if has(before, kind) && !has(after, kind) {
-            return violated("terminal conditions are permanent", format!("Job {name} lost {kind}"));
+            return violated(
+                "terminal conditions are permanent",
+                format!("Job {name} lost {kind}"),
+            );
         }
     }
     for (terminal, interim) in [("Complete", "SuccessCriteriaMet"), ("Failed", "FailureTarget")] {
         if has(after, terminal) && !has(after, interim) {
-            return violated("the interim condition comes first", format!("Job {name} is {terminal} without {interim}"));
+            return violated(
+                "the interim condition comes first",
+                format!("Job {name} is {terminal} without {interim}"),
+            );
         }
     }
     if complete != after["status"]["completionTime"].is_string() {
@@ -168,8 +243,14 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
     }
     for time in ["startTime", "completionTime"] {
         let (old, new) = (&before["status"][time], &after["status"][time]);
-        if old.is_string() && old != new && !(time == "startTime" && after["spec"]["suspend"] == true) {
-            return violated("Job timestamps do not change", format!("Job {name}: {time} went from {old} to {new}"));
+        if old.is_string()
+            && old != new
+            && !(time == "startTime" && after["spec"]["suspend"] == true)
+        {
+            return violated(
+                "Job timestamps do not change",
+                format!("Job {name}: {time} went from {old} to {new}"),
+            );
         }
     }
     check_success_count(before, after)?;
@@ -179,16 +260,25 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
     let status = &after["status"];
     for field in ["active", "terminating"] {
         if as_i64(&status[field]) != 0 {
-            return violated("a finished Job has no unfinished Pods", format!("Job {name}: {field} is {}", status[field]));
+            return violated(
+                "a finished Job has no unfinished Pods",
+                format!("Job {name}: {field} is {}", status[field]),
+            );
         }
     }
-    if LISTS.iter().any(|(list, _)| !string_set(&status["uncountedTerminatedPods"][list]).is_empty()) {
+    if LISTS
+        .iter()
+        .any(|(list, _)| !string_set(&status["uncountedTerminatedPods"][list]).is_empty())
+    {
         return violated("a finished Job has counted everything", format!("Job {name}"));
     }
     if is_finished(before) {
         for counter in ["succeeded", "failed"] {
             if before["status"][counter] != status[counter] {
-                return violated("counters of a finished Job do not change", format!("Job {name}: {counter}"));
+                return violated(
+                    "counters of a finished Job do not change",
+                    format!("Job {name}: {counter}"),
+                );
             }
         }
     }
@@ -210,19 +300,34 @@ fn check_success_count(before: &Value, after: &Value) -> Result<(), Violation> {
     if new("SuccessCriteriaMet").is_some_and(is_count_based) {
         let recorded = string_set(&status["uncountedTerminatedPods"]["succeeded"]).len() as i64;
         if succeeded + recorded < completions {
-            return violated("SuccessCriteriaMet requires enough successes", format!("Job {name}: {succeeded} and {recorded} of {completions}"));
+            return violated(
+                "SuccessCriteriaMet requires enough successes",
+                format!("Job {name}: {succeeded} and {recorded} of {completions}"),
+            );
         }
     }
-    if new("Complete").is_some_and(is_count_based) && !is_indexed(after) && succeeded < completions {
-        return violated("Complete requires enough successes", format!("Job {name}: {succeeded} of {completions}"));
+    if new("Complete").is_some_and(is_count_based) && !is_indexed(after) && succeeded < completions
+    {
+        return violated(
+            "Complete requires enough successes",
+            format!("Job {name}: {succeeded} of {completions}"),
+        );
     }
     Ok(())
 }
 
 /// Valid reasons of the `Failed` condition (spec/jobs.md 3.2).
-const FAILURE_REASONS: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "PodFailurePolicy", "FailedIndexes", "MaxFailedIndexesExceeded"];
+const FAILURE_REASONS: [&str; 5] = [
+    "BackoffLimitExceeded",
+    "DeadlineExceeded",
+    "PodFailurePolicy",
+    "FailedIndexes",
+    "MaxFailedIndexesExceeded",
+];
 
 /// Returns whether another controller manages the Job.
 pub(super) fn is_externally_managed(job: &Value) -> bool {
-    job["spec"]["managedBy"].as_str().is_some_and(|manager| manager != "kubernetes.io/job-controller")
+    job["spec"]["managedBy"]
+        .as_str()
+        .is_some_and(|manager| manager != "kubernetes.io/job-controller")
 }

@@ -18,13 +18,13 @@ use std::{
     sync::Arc,
 };
 
+use job::JobRecord;
+use object::{as_str, is_true, owner};
 use piecework_store::{Change, Entry, Revision};
+use pod::PodRecord;
 use serde_json::Value;
 
 use crate::random::fnv;
-use job::JobRecord;
-use object::{is_true, owner, as_str};
-use pod::PodRecord;
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,10 @@ pub struct Violation {
     pub details: String,
 }
 
-pub(crate) fn violated<T>(invariant: &'static str, details: impl Into<String>) -> Result<T, Violation> {
+pub(crate) fn violated<T>(
+    invariant: &'static str,
+    details: impl Into<String>,
+) -> Result<T, Violation> {
     Err(Violation { invariant, details: details.into() })
 }
 
@@ -76,34 +79,60 @@ impl Audit {
     /// # Errors
     ///
     /// Returns the first violated invariant.
-    pub fn observe(&mut self, changes: &[Change], log: &mut dyn FnMut(String)) -> Result<(), Violation> {
+    pub fn observe(
+        &mut self,
+        changes: &[Change],
+        log: &mut dyn FnMut(String),
+    ) -> Result<(), Violation> {
         for change in changes {
             if change.revision < self.revision {
-                return violated("revisions increase", format!("{} after {} at {}", change.revision, self.revision, change.key));
+                return violated(
+                    "revisions increase",
+                    format!("{} after {} at {}", change.revision, self.revision, change.key),
+                );
             }
             self.revision = change.revision;
             let bytes = change.entry.as_ref().map(|entry| &*entry.value);
             let value = bytes.map(parse_value);
             let before = self.objects.get(&*change.key).cloned();
             if before.as_ref().is_some_and(|(revision, _)| *revision >= change.revision) {
-                return violated("resourceVersions increase", format!("{} at {}", change.key, change.revision));
+                return violated(
+                    "resourceVersions increase",
+                    format!("{} at {}", change.key, change.revision),
+                );
             }
             log(format_change(&change.key, change.revision, bytes.zip(value.as_ref())));
-            self.check_change(&change.key, before.as_ref().map(|(_, value)| &**value), value.as_ref())?;
+            self.check_change(
+                &change.key,
+                before.as_ref().map(|(_, value)| &**value),
+                value.as_ref(),
+            )?;
             match value {
-                Some(value) => self.objects.insert(change.key.to_string(), (change.revision, Arc::new(value))),
+                Some(value) => {
+                    self.objects.insert(change.key.to_string(), (change.revision, Arc::new(value)))
+                }
                 None => self.objects.remove(&*change.key),
             };
         }
         Ok(())
     }
 
-    fn check_change(&mut self, key: &str, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
+    fn check_change(
+        &mut self,
+        key: &str,
+        before: Option<&Value>,
+        after: Option<&Value>,
+    ) -> Result<(), Violation> {
         if let (Some(before), None) = (before, after)
-            && before["metadata"]["finalizers"].as_array().is_some_and(|finalizers| finalizers.len() > 1)
+            && before["metadata"]["finalizers"]
+                .as_array()
+                .is_some_and(|finalizers| finalizers.len() > 1)
         {
             // The write that removes the last finalizer also deletes the object, so one may remain.
-            return violated("finalizers block deletion", format!("{key} was deleted with {}", before["metadata"]["finalizers"]));
+            return violated(
+                "finalizers block deletion",
+                format!("{key} was deleted with {}", before["metadata"]["finalizers"]),
+            );
         }
         if key.starts_with(PODS) {
             self.write_count += u64::from(after.or(before).is_some_and(|pod| owner(pod).is_some()));
@@ -133,20 +162,38 @@ impl Audit {
     /// # Errors
     ///
     /// Fails if the revision decreased or the contents differ from the acknowledged durable writes.
-    pub fn check_recovery(&mut self, entries: &[Entry], revision: Revision) -> Result<(), Violation> {
+    pub fn check_recovery(
+        &mut self,
+        entries: &[Entry],
+        revision: Revision,
+    ) -> Result<(), Violation> {
         if revision < self.revision {
-            return violated("revisions are never reused", format!("the store recovered at revision {revision} after reaching {}", self.revision));
+            return violated(
+                "revisions are never reused",
+                format!(
+                    "the store recovered at revision {revision} after reaching {}",
+                    self.revision
+                ),
+            );
         }
         let mut recovered = BTreeMap::new();
         for entry in entries {
             let value = parse_value(&entry.value);
-            let is_unchanged = self.objects.get(&*entry.key).is_some_and(|(known_revision, before)| *known_revision == entry.mod_revision && **before == value);
+            let is_unchanged =
+                self.objects.get(&*entry.key).is_some_and(|(known_revision, before)| {
+                    *known_revision == entry.mod_revision && **before == value
+                });
             if !is_unchanged && !is_relaxed(&entry.key) {
-                return violated("acknowledged writes survive a crash", format!("{} differs at revision {}", entry.key, entry.mod_revision));
+                return violated(
+                    "acknowledged writes survive a crash",
+                    format!("{} differs at revision {}", entry.key, entry.mod_revision),
+                );
             }
             recovered.insert(entry.key.to_string(), (entry.mod_revision, Arc::new(value)));
         }
-        if let Some(lost) = self.objects.keys().find(|key| !recovered.contains_key(*key) && !is_relaxed(key)) {
+        if let Some(lost) =
+            self.objects.keys().find(|key| !recovered.contains_key(*key) && !is_relaxed(key))
+        {
             return violated("acknowledged writes survive a crash", format!("{lost} is lost"));
         }
         self.objects = recovered;
@@ -157,7 +204,10 @@ impl Audit {
     /// Returns the existing objects under a key prefix.
     pub(crate) fn list(&self, prefix: &str) -> impl Iterator<Item = &Value> {
         let prefix = prefix.to_owned();
-        self.objects.range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, (_, value))| &**value)
+        self.objects
+            .range(prefix.clone()..)
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+            .map(|(_, (_, value))| &**value)
     }
 
     pub(crate) fn find_job(&self, uid: &str) -> Option<&Value> {
@@ -192,14 +242,23 @@ fn format_change(key: &str, revision: Revision, value: Option<(&[u8], &Value)>) 
     };
     let status = &value["status"];
     let summary = if key.starts_with(PODS) {
-        let deletion_marker = if value["metadata"]["deletionTimestamp"].is_string() { " deleting" } else { "" };
+        let deletion_marker =
+            if value["metadata"]["deletionTimestamp"].is_string() { " deleting" } else { "" };
         format!("{}{deletion_marker} {}", as_str(&status["phase"]), value["metadata"]["finalizers"])
     } else if key.starts_with(JOBS) {
-        let conditions: Vec<&str> =
-            status["conditions"].as_array().into_iter().flatten().filter(|c| is_true(c)).map(|c| as_str(&c["type"])).collect();
+        let conditions: Vec<&str> = status["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|c| is_true(c))
+            .map(|c| as_str(&c["type"]))
+            .collect();
         format!(
             "active {} succeeded {} failed {} uncounted {} {conditions:?}",
-            status["active"], status["succeeded"], status["failed"], status["uncountedTerminatedPods"]
+            status["active"],
+            status["succeeded"],
+            status["failed"],
+            status["uncountedTerminatedPods"]
         )
     } else if key.contains("/events/") {
         format!("{} {}", as_str(&value["reason"]), as_str(&value["message"]))

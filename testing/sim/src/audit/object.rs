@@ -26,7 +26,10 @@ pub fn is_true(condition: &Value) -> bool {
 
 /// Returns the condition of the given type if its status is `True`.
 pub fn condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    object["status"]["conditions"].as_array()?.iter().find(|condition| as_str(&condition["type"]) == name && is_true(condition))
+    object["status"]["conditions"]
+        .as_array()?
+        .iter()
+        .find(|condition| as_str(&condition["type"]) == name && is_true(condition))
 }
 
 pub fn is_tracked(pod: &Value) -> bool {
@@ -57,7 +60,9 @@ pub fn owner(pod: &Value) -> Option<&str> {
 /// Returns the UID of the object's controller if it has the given kind.
 pub fn controller<'a>(object: &'a Value, kind: &str) -> Option<&'a str> {
     let references = object["metadata"]["ownerReferences"].as_array()?;
-    let controller = references.iter().find(|owner| owner["controller"] == true && as_str(&owner["kind"]) == kind)?;
+    let controller = references
+        .iter()
+        .find(|owner| owner["controller"] == true && as_str(&owner["kind"]) == kind)?;
     controller["uid"].as_str()
 }
 

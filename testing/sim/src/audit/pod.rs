@@ -4,10 +4,13 @@
 use serde_json::Value;
 
 use super::{
-    Audit, Violation, violated,
+    Audit, Violation,
     job::is_externally_managed,
-    object::{condition, is_deleting, is_finished, index, is_indexed, parse_indexes, owner, phase, is_terminal, as_str, is_tracked},
-    policy,
+    object::{
+        as_str, condition, index, is_deleting, is_finished, is_indexed, is_terminal, is_tracked,
+        owner, parse_indexes, phase,
+    },
+    policy, violated,
 };
 
 /// How a Pod must be counted, decided when its tracking finalizer is removed (spec/jobs.md 4.10).
@@ -47,7 +50,10 @@ impl PodRecord {
     /// Resolves [`CountAs::IfRecordedLater`] and [`CountAs::IfJobFails`] when `job` records this
     /// Pod.
     pub(super) fn mark_recorded(&mut self, job: &str, succeeded: bool, job_is_failing: bool) {
-        let Some((_, count_as)) = self.count_as.iter_mut().rfind(|(owner_uid, _)| owner_uid == job) else { return };
+        let Some((_, count_as)) = self.count_as.iter_mut().rfind(|(owner_uid, _)| owner_uid == job)
+        else {
+            return;
+        };
         *count_as = match *count_as {
             CountAs::IfRecordedLater if succeeded => CountAs::Succeeded,
             CountAs::IfRecordedLater => CountAs::Failed,
@@ -58,7 +64,11 @@ impl PodRecord {
 }
 
 impl Audit {
-    pub(super) fn check_pod(&mut self, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
+    pub(super) fn check_pod(
+        &mut self,
+        before: Option<&Value>,
+        after: Option<&Value>,
+    ) -> Result<(), Violation> {
         let Some(newest) = after.or(before) else { return Ok(()) };
         let uid = as_str(&newest["metadata"]["uid"]).to_owned();
         if let (Some(before), Some(after)) = (before, after)
@@ -72,7 +82,12 @@ impl Audit {
             if is_terminal(before) && phase(before) != phase(after) {
                 return violated(
                     "terminal phases are final",
-                    format!("Pod {} went from {} to {}", as_str(&after["metadata"]["name"]), phase(before), phase(after)),
+                    format!(
+                        "Pod {} went from {} to {}",
+                        as_str(&after["metadata"]["name"]),
+                        phase(before),
+                        phase(after)
+                    ),
                 );
             }
             if is_deleting(before) && !is_deleting(after) {
@@ -83,8 +98,13 @@ impl Audit {
             return violated("uids are unique", uid);
         }
         let finalizer_removed = before.is_some_and(is_tracked) && !after.is_some_and(is_tracked);
-        let released = before.is_some_and(|before| owner(before).is_some()) && after.is_some_and(|after| owner(after).is_none());
-        let count_as = if finalizer_removed { self.classify_pod(&uid, after.unwrap_or(newest), released)? } else { None };
+        let released = before.is_some_and(|before| owner(before).is_some())
+            && after.is_some_and(|after| owner(after).is_none());
+        let count_as = if finalizer_removed {
+            self.classify_pod(&uid, after.unwrap_or(newest), released)?
+        } else {
+            None
+        };
         if before.is_some_and(|before| !is_tracked(before)) && after.is_some_and(is_tracked) {
             self.handle_readoption(&uid, newest);
         }
@@ -111,7 +131,10 @@ impl Audit {
     /// cannot know that it already counted the Pod, so it counts again (spec/jobs.md 4.4). A Pod
     /// that is still in an uncounted list counts only once.
     fn handle_readoption(&mut self, uid: &str, pod: &Value) {
-        let Some((name, job)) = owner(pod).and_then(|name| Some((name, self.jobs.get_mut(name)?))) else { return };
+        let Some((name, job)) = owner(pod).and_then(|name| Some((name, self.jobs.get_mut(name)?)))
+        else {
+            return;
+        };
         if job.counted.remove(uid) {
             job.recorded.remove(uid);
         } else if let Some(record) = self.pods.get_mut(uid) {
@@ -121,9 +144,17 @@ impl Audit {
 
     /// Decides how a Pod whose finalizer was just removed must be counted. A finished Pod must
     /// already be recorded. `released` means that the same write removed its owner.
-    fn classify_pod(&self, uid: &str, pod: &Value, released: bool) -> Result<Option<(String, CountAs)>, Violation> {
-        let job = owner(pod).or_else(|| self.pods.get(uid).and_then(|record| record.job.as_deref()));
-        let Some((job_uid, job)) = job.and_then(|uid| Some((uid, self.find_job(uid)?))) else { return Ok(None) };
+    fn classify_pod(
+        &self,
+        uid: &str,
+        pod: &Value,
+        released: bool,
+    ) -> Result<Option<(String, CountAs)>, Violation> {
+        let job =
+            owner(pod).or_else(|| self.pods.get(uid).and_then(|record| record.job.as_deref()));
+        let Some((job_uid, job)) = job.and_then(|uid| Some((uid, self.find_job(uid)?))) else {
+            return Ok(None);
+        };
         let record = self.jobs.get(job_uid);
         let recorded = record.and_then(|record| record.recorded.get(uid));
         if released || !selects(job, pod) {
@@ -147,9 +178,13 @@ impl Audit {
         let failing = condition(job, "FailureTarget").is_some();
         let criteria_met = condition(job, "SuccessCriteriaMet").is_some();
         // The index is, or once was, outside the Job's completions.
-        let out_of_range = is_indexed(job) && index(pod).is_none_or(|index| record.is_none_or(|record| index >= record.min_completions));
+        let out_of_range = is_indexed(job)
+            && index(pod)
+                .is_none_or(|index| record.is_none_or(|record| index >= record.min_completions));
         let exempt = out_of_range || policy::is_failure_ignored(job, pod);
-        let by_index = |list: &str| index(pod).is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index));
+        let by_index = |list: &str| {
+            index(pod).is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
+        };
         // `None` means that the Pod should have been recorded but was not.
         let count_as = match phase(pod) {
             // It may have succeeded after the controller counted it as failed (see
@@ -161,7 +196,10 @@ impl Audit {
             // An exempt Pod that a failing Job deletes need not count, even if it succeeds
             // afterwards.
             "Succeeded" if failing && is_deleting(pod) && exempt => Some(CountAs::Optional),
-            "Succeeded" if is_indexed(job) => (out_of_range || by_index("completedIndexes") || by_index("failedIndexes")).then_some(CountAs::Optional),
+            "Succeeded" if is_indexed(job) => {
+                (out_of_range || by_index("completedIndexes") || by_index("failedIndexes"))
+                    .then_some(CountAs::Optional)
+            }
             "Succeeded" => recorded.map(|_| CountAs::Succeeded),
             "Failed" if criteria_met => Some(CountAs::Optional),
             "Failed" => exempt.then_some(CountAs::Ignored),
@@ -176,29 +214,49 @@ impl Audit {
             Some(count_as) => Ok(Some((job_uid.to_owned(), count_as))),
             None => {
                 let name = as_str(&pod["metadata"]["name"]);
-                violated("a Pod is recorded before finalizer removal", format!("Pod {name} {uid} ({}) lost its finalizer", phase(pod)))
+                violated(
+                    "a Pod is recorded before finalizer removal",
+                    format!("Pod {name} {uid} ({}) lost its finalizer", phase(pod)),
+                )
             }
         }
     }
 
     /// Checks that a Job's active Pods do not exceed its parallelism, allowing for lost responses.
     fn check_parallelism(&self, job: &str) -> Result<(), Violation> {
-        let (Some(record), Some(stored)) = (self.jobs.get(job), self.find_job(job)) else { return Ok(()) };
+        let (Some(record), Some(stored)) = (self.jobs.get(job), self.find_job(job)) else {
+            return Ok(());
+        };
         if is_externally_managed(stored) {
-            return violated("externally managed Jobs are not reconciled", format!("Job {} got a Pod", record.name));
+            return violated(
+                "externally managed Jobs are not reconciled",
+                format!("Job {} got a Pod", record.name),
+            );
         }
         // A manual selector may match any number of Pods.
         if stored["spec"]["manualSelector"] == true {
             return Ok(());
         }
-        let owned = self.pods.values().filter(|pod| pod.job.as_deref() == Some(job) && pod.controlled && pod.present);
+        let owned = self
+            .pods
+            .values()
+            .filter(|pod| pod.job.as_deref() == Some(job) && pod.controlled && pod.present);
         let includes_terminating = policy::counts_only_terminal_pods(stored);
-        let active = owned.filter(|pod| (includes_terminating || !pod.was_deleting) && pod.phase != "Succeeded" && pod.phase != "Failed").count();
+        let active = owned
+            .filter(|pod| {
+                (includes_terminating || !pod.was_deleting)
+                    && pod.phase != "Succeeded"
+                    && pod.phase != "Failed"
+            })
+            .count();
         let allowed = record.max_parallelism + self.allowed_extra_pods;
         if active as i64 > allowed {
             return violated(
                 "active Pods are at most parallelism",
-                format!("Job {} has {active} active Pods, parallelism was at most {allowed}", record.name),
+                format!(
+                    "Job {} has {active} active Pods, parallelism was at most {allowed}",
+                    record.name
+                ),
             );
         }
         Ok(())
@@ -207,7 +265,9 @@ impl Audit {
     /// Counts a Job's active Pods in the store.
     pub(super) fn count_active_pods(&self, job: &Value) -> i64 {
         let uid = as_str(&job["metadata"]["uid"]);
-        let pods = self.list(super::PODS).filter(|pod| owner(pod) == Some(uid) && !is_terminal(pod) && !is_deleting(pod));
+        let pods = self
+            .list(super::PODS)
+            .filter(|pod| owner(pod) == Some(uid) && !is_terminal(pod) && !is_deleting(pod));
         i64::try_from(pods.count()).unwrap_or(i64::MAX)
     }
 }
@@ -215,5 +275,8 @@ impl Audit {
 /// Returns whether the Job's selector matches the Pod.
 fn selects(job: &Value, pod: &Value) -> bool {
     let match_labels = job["spec"]["selector"]["matchLabels"].as_object();
-    match_labels.into_iter().flatten().all(|(label, value)| pod["metadata"]["labels"][label] == *value)
+    match_labels
+        .into_iter()
+        .flatten()
+        .all(|(label, value)| pod["metadata"]["labels"][label] == *value)
 }

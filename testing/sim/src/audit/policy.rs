@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::object::{is_true, as_str};
+use super::object::{as_str, is_true};
 
 /// Returns whether the Job counts a Pod only once it has reached a terminal phase.
 pub fn counts_only_terminal_pods(job: &Value) -> bool {
@@ -15,22 +15,34 @@ pub fn is_failure_ignored(job: &Value, pod: &Value) -> bool {
     let per_index = !job["spec"]["backoffLimitPerIndex"].is_null();
     let rules = job["spec"]["podFailurePolicy"]["rules"].as_array();
     let is_applicable = |rule: &&Value| rule["action"] != "FailIndex" || per_index;
-    rules.into_iter().flatten().filter(is_applicable).find(|rule| matches(rule, pod)).is_some_and(|rule| rule["action"] == "Ignore")
+    rules
+        .into_iter()
+        .flatten()
+        .filter(is_applicable)
+        .find(|rule| matches(rule, pod))
+        .is_some_and(|rule| rule["action"] == "Ignore")
 }
 
 fn matches(rule: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array();
     let disrupted = |pattern: &Value| {
-        conditions.into_iter().flatten().any(|condition| as_str(&condition["type"]) == as_str(&pattern["type"]) && is_true(condition))
+        conditions.into_iter().flatten().any(|condition| {
+            as_str(&condition["type"]) == as_str(&pattern["type"]) && is_true(condition)
+        })
     };
     if rule["onPodConditions"].as_array().is_some_and(|patterns| patterns.iter().any(disrupted)) {
         return true;
     }
     let exit_codes = rule["onExitCodes"]["values"].as_array();
-    let listed = |code: i64| exit_codes.is_some_and(|values| values.iter().any(|value| value.as_i64() == Some(code)));
+    let listed = |code: i64| {
+        exit_codes.is_some_and(|values| values.iter().any(|value| value.as_i64() == Some(code)))
+    };
     let statuses = pod["status"]["containerStatuses"].as_array();
-    let codes =
-        statuses.into_iter().flatten().filter_map(|status| status["state"]["terminated"]["exitCode"].as_i64()).filter(|code| *code != 0);
+    let codes = statuses
+        .into_iter()
+        .flatten()
+        .filter_map(|status| status["state"]["terminated"]["exitCode"].as_i64())
+        .filter(|code| *code != 0);
     match as_str(&rule["onExitCodes"]["operator"]) {
         "In" => codes.into_iter().any(listed),
         "NotIn" => codes.into_iter().any(|code| !listed(code)),

@@ -6,10 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{
-    Audit, JOBS, PODS, Violation, violated,
+    Audit, JOBS, PODS, Violation,
     job::is_externally_managed,
-    object::{is_deleting, is_finished, is_indexed, as_i64, owner, is_terminal, as_str, is_tracked},
+    object::{
+        as_i64, as_str, is_deleting, is_finished, is_indexed, is_terminal, is_tracked, owner,
+    },
     pod::CountAs,
+    violated,
 };
 
 impl Audit {
@@ -18,7 +21,10 @@ impl Audit {
         for job in self.list(JOBS) {
             let name = as_str(&job["metadata"]["name"]);
             if is_deleting(job) {
-                return Some(format!("Job {name} is being deleted: {}", job["metadata"]["finalizers"]));
+                return Some(format!(
+                    "Job {name} is being deleted: {}",
+                    job["metadata"]["finalizers"]
+                ));
             }
             if is_externally_managed(job) {
                 continue;
@@ -27,14 +33,21 @@ impl Audit {
                 return Some(format!("Job {name} is waiting for its TTL to expire"));
             }
             if !is_finished(job) {
-                return Some(format!("Job {name} has not finished: {} {}", job["spec"]["parallelism"], job["status"]));
+                return Some(format!(
+                    "Job {name} has not finished: {} {}",
+                    job["spec"]["parallelism"], job["status"]
+                ));
             }
         }
-        let jobs: BTreeSet<&str> = self.list(JOBS).map(|job| as_str(&job["metadata"]["uid"])).collect();
+        let jobs: BTreeSet<&str> =
+            self.list(JOBS).map(|job| as_str(&job["metadata"]["uid"])).collect();
         for pod in self.list(PODS) {
             let name = as_str(&pod["metadata"]["name"]);
             if is_tracked(pod) {
-                return Some(format!("Pod {name} still has the tracking finalizer ({})", as_str(&pod["status"]["phase"])));
+                return Some(format!(
+                    "Pod {name} still has the tracking finalizer ({})",
+                    as_str(&pod["status"]["phase"])
+                ));
             }
             if is_deleting(pod) {
                 return Some(format!("Pod {name} is being deleted"));
@@ -56,13 +69,19 @@ impl Audit {
     /// # Errors
     ///
     /// Returns the first violated invariant.
-    pub fn check_final_state(&self, starts: &[String], running: &[String]) -> Result<(), Violation> {
+    pub fn check_final_state(
+        &self,
+        starts: &[String],
+        running: &[String],
+    ) -> Result<(), Violation> {
         for (uid, job) in &self.jobs {
             if !job.finished || job.was_deleting || !job.present {
                 continue;
             }
             let (mut succeeded, mut failed, mut optional) = (0, 0, 0);
-            for (_, counts) in self.pods.values().flat_map(|pod| &pod.count_as).filter(|(job, _)| job == uid) {
+            for (_, counts) in
+                self.pods.values().flat_map(|pod| &pod.count_as).filter(|(job, _)| job == uid)
+            {
                 match counts {
                     CountAs::Succeeded => succeeded += 1,
                     CountAs::Failed => failed += 1,
@@ -70,14 +89,18 @@ impl Audit {
                     CountAs::Ignored | CountAs::IfRecordedLater | CountAs::IfJobFails => {}
                 }
             }
-            let is_in_range = |counter: i64, expected: i64| counter >= expected && counter <= expected + optional;
+            let is_in_range =
+                |counter: i64, expected: i64| counter >= expected && counter <= expected + optional;
             // Successes of Indexed Jobs are checked per index on every write.
             let by_index = self.find_job(uid).is_some_and(is_indexed);
-            if !(by_index || is_in_range(job.succeeded, succeeded)) || !is_in_range(job.failed, failed) {
+            if !(by_index || is_in_range(job.succeeded, succeeded))
+                || !is_in_range(job.failed, failed)
+            {
                 return violated(
                     "counters match Pod outcomes",
                     format!(
-                        "Job {}: succeeded {} failed {}, expected {succeeded} and {failed} (plus up to {optional})",
+                        "Job {}: succeeded {} failed {}, expected {succeeded} and {failed} (plus \
+                         up to {optional})",
                         job.name, job.succeeded, job.failed
                     ),
                 );
@@ -89,7 +112,11 @@ impl Audit {
                 return violated("no attempt starts twice", id.clone());
             }
         }
-        let alive: BTreeSet<&str> = self.list(PODS).filter(|pod| !is_terminal(pod)).map(|pod| as_str(&pod["metadata"]["uid"])).collect();
+        let alive: BTreeSet<&str> = self
+            .list(PODS)
+            .filter(|pod| !is_terminal(pod))
+            .map(|pod| as_str(&pod["metadata"]["uid"]))
+            .collect();
         for id in running {
             if !alive.iter().any(|uid| !uid.is_empty() && id.starts_with(uid)) {
                 return violated("nothing runs without a Pod", id.clone());
@@ -98,7 +125,10 @@ impl Audit {
         for job in self.list(JOBS) {
             let live = self.count_active_pods(job);
             if live != as_i64(&job["status"]["active"]) {
-                return violated("status.active is accurate at quiescence", format!("Job {}", as_str(&job["metadata"]["name"])));
+                return violated(
+                    "status.active is accurate at quiescence",
+                    format!("Job {}", as_str(&job["metadata"]["name"])),
+                );
             }
         }
         Ok(())
@@ -106,6 +136,8 @@ impl Audit {
 
     /// Returns one line per Job for a failure report.
     pub fn summary(&self) -> Vec<String> {
-        self.list(JOBS).map(|job: &Value| format!("{} {}", as_str(&job["metadata"]["name"]), job["status"])).collect()
+        self.list(JOBS)
+            .map(|job: &Value| format!("{} {}", as_str(&job["metadata"]["name"]), job["status"]))
+            .collect()
     }
 }

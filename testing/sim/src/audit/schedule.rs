@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{
-    Audit, CRON_JOBS, JOBS, Violation, violated,
-    object::{controller, is_deleting, is_finished, as_i64, as_str},
+    Audit, CRON_JOBS, JOBS, Violation,
+    object::{as_i64, as_str, controller, is_deleting, is_finished},
+    violated,
 };
 
 const SCHEDULED_TIME_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -16,24 +17,51 @@ impl Audit {
     /// Checks a new Job if a CronJob owns it.
     pub(super) fn check_scheduled_job(&mut self, job: &Value) -> Result<(), Violation> {
         let Some(cron_job) = controller(job, "CronJob") else { return Ok(()) };
-        let (name, scheduled_time) = (as_str(&job["metadata"]["name"]), as_str(&job["metadata"]["annotations"][SCHEDULED_TIME_ANNOTATION]));
+        let (name, scheduled_time) = (
+            as_str(&job["metadata"]["name"]),
+            as_str(&job["metadata"]["annotations"][SCHEDULED_TIME_ANNOTATION]),
+        );
         if !self.scheduled_runs.insert((cron_job.to_owned(), scheduled_time.to_owned())) {
-            return violated("a scheduled time runs once", format!("Job {name} is a duplicate for {scheduled_time}"));
+            return violated(
+                "a scheduled time runs once",
+                format!("Job {name} is a duplicate for {scheduled_time}"),
+            );
         }
-        let Some(owner) = self.list(CRON_JOBS).find(|owner| as_str(&owner["metadata"]["uid"]) == cron_job) else { return Ok(()) };
+        let Some(owner) =
+            self.list(CRON_JOBS).find(|owner| as_str(&owner["metadata"]["uid"]) == cron_job)
+        else {
+            return Ok(());
+        };
         let policy = as_str(&owner["spec"]["concurrencyPolicy"]);
-        let running = |other: &&Value| controller(other, "CronJob") == Some(cron_job) && !is_finished(other) && !is_deleting(other);
+        let running = |other: &&Value| {
+            controller(other, "CronJob") == Some(cron_job)
+                && !is_finished(other)
+                && !is_deleting(other)
+        };
         if let Some(other) = self.list(JOBS).find(running).filter(|_| policy != "Allow") {
-            return violated("concurrencyPolicy is respected", format!("Job {name} overlaps {} under {policy}", as_str(&other["metadata"]["name"])));
+            return violated(
+                "concurrencyPolicy is respected",
+                format!(
+                    "Job {name} overlaps {} under {policy}",
+                    as_str(&other["metadata"]["name"])
+                ),
+            );
         }
         Ok(())
     }
 
-    pub(super) fn check_cron_job(&self, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
+    pub(super) fn check_cron_job(
+        &self,
+        before: Option<&Value>,
+        after: Option<&Value>,
+    ) -> Result<(), Violation> {
         let (Some(before), Some(after)) = (before, after) else { return Ok(()) };
         let last = |object: &Value| as_str(&object["status"]["lastScheduleTime"]).to_owned();
         if last(after) < last(before) {
-            return violated("lastScheduleTime never decreases", format!("from {} to {}", last(before), last(after)));
+            return violated(
+                "lastScheduleTime never decreases",
+                format!("from {} to {}", last(before), last(after)),
+            );
         }
         Ok(())
     }
@@ -48,11 +76,20 @@ impl Audit {
             }
         }
         for owner in self.list(CRON_JOBS) {
-            let (uid, name) = (as_str(&owner["metadata"]["uid"]), as_str(&owner["metadata"]["name"]));
-            for (succeeded, limit) in [(true, "successfulJobsHistoryLimit"), (false, "failedJobsHistoryLimit")] {
-                let (kept, limit) = (kept.get(&(uid, succeeded)).copied().unwrap_or(0), as_i64(&owner["spec"][limit]));
+            let (uid, name) =
+                (as_str(&owner["metadata"]["uid"]), as_str(&owner["metadata"]["name"]));
+            for (succeeded, limit) in
+                [(true, "successfulJobsHistoryLimit"), (false, "failedJobsHistoryLimit")]
+            {
+                let (kept, limit) = (
+                    kept.get(&(uid, succeeded)).copied().unwrap_or(0),
+                    as_i64(&owner["spec"][limit]),
+                );
                 if kept > limit {
-                    return Some(format!("CronJob {name} keeps {kept} finished Jobs (succeeded: {succeeded}), limit {limit}"));
+                    return Some(format!(
+                        "CronJob {name} keeps {kept} finished Jobs (succeeded: {succeeded}), \
+                         limit {limit}"
+                    ));
                 }
             }
             if owner["status"]["active"].as_array().is_some_and(|active| !active.is_empty()) {

@@ -14,8 +14,14 @@ struct History {
 }
 
 fn pod(phase: &str, tracked: bool, deleting: bool) -> Value {
-    let mut pod = json!({"metadata": {"name": "p", "uid": "pod", "ownerReferences": [{"kind": "Job", "uid": "job", "controller": true}]},
-        "status": {"phase": phase}});
+    let mut pod = json!({
+        "metadata": {
+            "name": "p",
+            "uid": "pod",
+            "ownerReferences": [{"kind": "Job", "uid": "job", "controller": true}],
+        },
+        "status": {"phase": phase},
+    });
     if tracked {
         pod["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
     }
@@ -26,11 +32,18 @@ fn pod(phase: &str, tracked: bool, deleting: bool) -> Value {
 }
 
 fn job(status: Value) -> Value {
-    json!({"metadata": {"name": "j", "uid": "job"}, "spec": {"parallelism": 1, "completions": 1}, "status": status})
+    json!({
+        "metadata": {"name": "j", "uid": "job"},
+        "spec": {"parallelism": 1, "completions": 1},
+        "status": status,
+    })
 }
 
 fn conditions(names: &[&str]) -> Value {
-    names.iter().map(|name| json!({"type": name, "status": "True", "reason": "BackoffLimitExceeded"})).collect()
+    names
+        .iter()
+        .map(|name| json!({"type": name, "status": "True", "reason": "BackoffLimitExceeded"}))
+        .collect()
 }
 
 const POD: &str = "/core/pods/default/p";
@@ -38,17 +51,23 @@ const JOB: &str = "/batch/jobs/default/j";
 
 impl History {
     fn write(&mut self, key: &str, value: Option<Value>) -> Result<(), Violation> {
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
-            self.revision += 1;
-            let entry = value.map(|value| Entry {
-                key: key.into(),
-                value: value.to_string().into(),
-                create_revision: 1,
-                mod_revision: self.revision,
-            });
-            let change = Change { key: key.into(), revision: self.revision, entry, previous: None };
-            self.audit.observe(&[change], &mut |_| {})
-        })
+        tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .unwrap()
+            .block_on(async {
+                self.revision += 1;
+                let entry = value.map(|value| Entry {
+                    key: key.into(),
+                    value: value.to_string().into(),
+                    create_revision: 1,
+                    mod_revision: self.revision,
+                });
+                let change =
+                    Change { key: key.into(), revision: self.revision, entry, previous: None };
+                self.audit.observe(&[change], &mut |_| {})
+            })
     }
 
     /// Returns the invariant that the last step violates, if any.
@@ -71,14 +90,20 @@ fn detects_job_and_pod_violations() {
     let recorded = || (JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}))));
     let counted = || (JOB, Some(job(json!({"succeeded": 1}))));
     let done = |extra: Value| {
-        let mut status = json!({"succeeded": 1, "completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
+        let mut status = json!({
+            "succeeded": 1,
+            "completionTime": "t",
+            "conditions": conditions(&["SuccessCriteriaMet", "Complete"]),
+        });
         extra.as_object().unwrap().iter().for_each(|(key, value)| status[key] = value.clone());
         (JOB, Some(job(status)))
     };
-    let valid_steps = || vec![new(), running(), succeeded(), recorded(), untracked(), counted(), done(json!({}))];
-    let with = |steps: usize, extra: &[(&'static str, Option<Value>)]| -> Vec<(&str, Option<Value>)> {
-        valid_steps().into_iter().take(steps).chain(extra.iter().cloned()).collect()
-    };
+    let valid_steps =
+        || vec![new(), running(), succeeded(), recorded(), untracked(), counted(), done(json!({}))];
+    let with =
+        |steps: usize, extra: &[(&'static str, Option<Value>)]| -> Vec<(&str, Option<Value>)> {
+            valid_steps().into_iter().take(steps).chain(extra.iter().cloned()).collect()
+        };
     let status = |status: Value| (JOB, Some(job(status)));
     let grown = || {
         let (key, mut job) = done(json!({}));
@@ -91,26 +116,67 @@ fn detects_job_and_pod_violations() {
         (with(3, &[untracked()]), Some("a Pod is recorded before finalizer removal")),
         (with(4, &[counted()]), Some("counters increase after finalizer removal")),
         (with(6, &[recorded()]), Some("a Pod is counted once")),
-        (with(6, &[status(json!({"succeeded": 2}))]), Some("counters increase by the UIDs removed")),
+        (
+            with(6, &[status(json!({"succeeded": 2}))]),
+            Some("counters increase by the UIDs removed"),
+        ),
         (with(6, &[status(json!({}))]), Some("counters increase by the UIDs removed")),
-        (with(4, &[status(json!({"uncountedTerminatedPods": {"succeeded": ["pod"], "failed": ["pod"]}}))]), Some("a Pod is counted once")),
+        (
+            with(
+                4,
+                &[status(
+                    json!({"uncountedTerminatedPods": {"succeeded": ["pod"], "failed": ["pod"]}}),
+                )],
+            ),
+            Some("a Pod is counted once"),
+        ),
         (with(1, &[recorded()]), Some("only owned Pods are counted")),
         (with(2, &[recorded()]), Some("a Pod is counted according to its phase")),
         (with(7, &[counted()]), Some("terminal conditions are permanent")),
-        (with(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["Complete"])}))]), Some("the interim condition comes first")),
         (
-            with(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["SuccessCriteriaMet", "Complete"])}))]),
+            with(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["Complete"])}))]),
+            Some("the interim condition comes first"),
+        ),
+        (
+            with(
+                6,
+                &[status(json!({
+                    "succeeded": 1,
+                    "conditions": conditions(&["SuccessCriteriaMet", "Complete"]),
+                }))],
+            ),
             Some("completionTime exactly when Complete"),
         ),
         (
-            with(6, &[done(json!({"conditions": conditions(&["SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"])}))]),
+            with(
+                6,
+                &[done(json!({
+                    "conditions": conditions(
+                        &["SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"]
+                    ),
+                }))],
+            ),
             Some("a Job has one terminal condition"),
         ),
         (with(6, &[done(json!({"active": 1}))]), Some("a finished Job has no unfinished Pods")),
-        (with(7, &[done(json!({"completionTime": "later"}))]), Some("Job timestamps do not change")),
-        (with(1, &[done(json!({"succeeded": 0}))]), Some("SuccessCriteriaMet requires enough successes")),
         (
-            with(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["SuccessCriteriaMet"])})), grown()]),
+            with(7, &[done(json!({"completionTime": "later"}))]),
+            Some("Job timestamps do not change"),
+        ),
+        (
+            with(1, &[done(json!({"succeeded": 0}))]),
+            Some("SuccessCriteriaMet requires enough successes"),
+        ),
+        (
+            with(
+                6,
+                &[
+                    status(
+                        json!({"succeeded": 1, "conditions": conditions(&["SuccessCriteriaMet"])}),
+                    ),
+                    grown(),
+                ],
+            ),
             Some("Complete requires enough successes"),
         ),
         (
@@ -135,7 +201,12 @@ fn detects_job_and_pod_violations() {
 
 #[test]
 fn crash_may_lose_only_relaxed_writes() {
-    let entry = |key: &str, revision| Entry { key: key.into(), value: "{}".into(), create_revision: 1, mod_revision: revision };
+    let entry = |key: &str, revision| Entry {
+        key: key.into(),
+        value: "{}".into(),
+        create_revision: 1,
+        mod_revision: revision,
+    };
     let mut history = History::default();
     history.write(JOB, Some(json!({}))).unwrap();
     history.write("/core/events/default/e", Some(json!({}))).unwrap();
@@ -144,7 +215,10 @@ fn crash_may_lose_only_relaxed_writes() {
     assert_eq!(lost.invariant, "acknowledged writes survive a crash");
     let other = history.audit.check_recovery(&[entry(JOB, 2)], 6).unwrap_err();
     assert_eq!(other.invariant, "acknowledged writes survive a crash");
-    assert_eq!(history.audit.check_recovery(&[entry(JOB, 1)], 4).unwrap_err().invariant, "revisions are never reused");
+    assert_eq!(
+        history.audit.check_recovery(&[entry(JOB, 1)], 4).unwrap_err().invariant,
+        "revisions are never reused"
+    );
 }
 
 #[test]
@@ -154,18 +228,28 @@ fn checks_final_state() {
     history.write(POD, Some(pod("Running", true, false))).unwrap();
     assert!(history.audit.pending_work().unwrap().contains("Job j has not finished"));
     history.write(POD, Some(pod("Succeeded", true, false))).unwrap();
-    history.write(JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}})))).unwrap();
+    history
+        .write(JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}))))
+        .unwrap();
     history.write(POD, Some(pod("Succeeded", false, false))).unwrap();
-    let done = json!({"succeeded": 1, "completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
+    let done = json!({
+        "succeeded": 1,
+        "completionTime": "t",
+        "conditions": conditions(&["SuccessCriteriaMet", "Complete"]),
+    });
     history.write(JOB, Some(job(done))).unwrap();
     assert_eq!(history.audit.pending_work(), None);
     assert_eq!(history.audit.check_final_state(&["pod_c_0".into()], &[]), Ok(()));
-    let twice = history.audit.check_final_state(&["pod_c_0".into(), "pod_c_0".into()], &[]).unwrap_err();
+    let twice =
+        history.audit.check_final_state(&["pod_c_0".into(), "pod_c_0".into()], &[]).unwrap_err();
     assert_eq!(twice.invariant, "no attempt starts twice");
     let stray = history.audit.check_final_state(&[], &["pod_c_0".into()]).unwrap_err();
     assert_eq!(stray.invariant, "nothing runs without a Pod");
     history.audit.jobs.get_mut("job").unwrap().succeeded = 2;
-    assert_eq!(history.audit.check_final_state(&[], &[]).unwrap_err().invariant, "counters match Pod outcomes");
+    assert_eq!(
+        history.audit.check_final_state(&[], &[]).unwrap_err().invariant,
+        "counters match Pod outcomes"
+    );
 }
 
 /// A Pod that is detached from its Job while in an uncounted list counts once.
@@ -179,18 +263,31 @@ fn recorded_pod_counts_once_despite_owner_changes() {
     let status = |status: Value| (JOB, Some(job(status)));
     let recorded = || status(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}));
     let initial_steps = [status(json!({})), (POD, Some(pod("Succeeded", true, false))), recorded()];
-    let (tracked, untracked) = ((POD, Some(pod("Succeeded", true, false))), (POD, Some(pod("Succeeded", false, false))));
+    let (tracked, untracked) =
+        ((POD, Some(pod("Succeeded", true, false))), (POD, Some(pod("Succeeded", false, false))));
     let released = vec![without_owner("Succeeded")];
     let adopted_again = vec![untracked.clone(), without_owner("Succeeded"), tracked, untracked];
-    let done = json!({"succeeded": 1, "completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
+    let done = json!({
+        "succeeded": 1,
+        "completionTime": "t",
+        "conditions": conditions(&["SuccessCriteriaMet", "Complete"]),
+    });
     for (number, ownership_changes) in [released, adopted_again].into_iter().enumerate() {
         let mut history = History::default();
-        for (key, value) in initial_steps.iter().cloned().chain(ownership_changes).chain([status(done.clone())]) {
-            history.write(key, value).unwrap_or_else(|violation| panic!("case {number}: {violation:?}"));
+        for (key, value) in
+            initial_steps.iter().cloned().chain(ownership_changes).chain([status(done.clone())])
+        {
+            history
+                .write(key, value)
+                .unwrap_or_else(|violation| panic!("case {number}: {violation:?}"));
         }
         assert_eq!(history.audit.check_final_state(&[], &[]), Ok(()), "case {number}");
         history.audit.jobs.get_mut("job").unwrap().succeeded = 2;
-        assert_eq!(history.audit.check_final_state(&[], &[]).unwrap_err().invariant, "counters match Pod outcomes", "case {number}");
+        assert_eq!(
+            history.audit.check_final_state(&[], &[]).unwrap_err().invariant,
+            "counters match Pod outcomes",
+            "case {number}"
+        );
     }
 }
 
@@ -204,21 +301,36 @@ fn detached_pod_counts_only_if_recorded_later() {
             Some(pod)
         };
         let (orphaned, released) = ([ownerless(true), None], [ownerless(false), None]);
-        for (changes, is_recorded) in [(&orphaned, true), (&orphaned, false), (&released, true), (&released, false)] {
+        for (changes, is_recorded) in
+            [(&orphaned, true), (&orphaned, false), (&released, true), (&released, false)]
+        {
             let mut history = History::default();
             history.write(JOB, Some(job(json!({})))).unwrap();
             history.write(POD, Some(pod(phase, true, true))).unwrap();
             changes.iter().for_each(|change| history.write(POD, change.clone()).unwrap());
             if is_recorded {
-                history.write(JOB, Some(job(json!({"uncountedTerminatedPods": {list: ["pod"]}})))).unwrap();
+                history
+                    .write(JOB, Some(job(json!({"uncountedTerminatedPods": {list: ["pod"]}}))))
+                    .unwrap();
             }
-            let end = json!({list: i64::from(is_recorded), "conditions": conditions(&["FailureTarget", "Failed"])});
+            let end = json!({
+                list: i64::from(is_recorded),
+                "conditions": conditions(&["FailureTarget", "Failed"])
+            });
             history.write(JOB, Some(job(end))).unwrap();
-            assert_eq!(history.audit.check_final_state(&[], &[]), Ok(()), "{phase}, recorded: {is_recorded}");
+            assert_eq!(
+                history.audit.check_final_state(&[], &[]),
+                Ok(()),
+                "{phase}, recorded: {is_recorded}"
+            );
             let record = history.audit.jobs.get_mut("job").unwrap();
             let counter = if list == "failed" { &mut record.failed } else { &mut record.succeeded };
             *counter = i64::from(!is_recorded);
-            assert_eq!(history.audit.check_final_state(&[], &[]).unwrap_err().invariant, "counters match Pod outcomes", "{phase}, recorded: {is_recorded}");
+            assert_eq!(
+                history.audit.check_final_state(&[], &[]).unwrap_err().invariant,
+                "counters match Pod outcomes",
+                "{phase}, recorded: {is_recorded}"
+            );
         }
     }
 }
@@ -240,10 +352,20 @@ fn outcome_of_pod_released_while_active_never_counts() {
             released["metadata"]["ownerReferences"] = json!([]);
             history.write(POD, Some(released)).unwrap();
         }
-        let recorded = json!({"uncountedTerminatedPods": {list: ["pod"]}, "conditions": conditions(interim)});
+        let recorded =
+            json!({"uncountedTerminatedPods": {list: ["pod"]}, "conditions": conditions(interim)});
         history.write(JOB, Some(job(recorded))).unwrap();
-        history.write(JOB, Some(job(json!({list: 1, "conditions": conditions(&["FailureTarget", "Failed"])})))).unwrap();
-        assert_eq!(history.audit.check_final_state(&[], &[]).err().map(|violation| violation.invariant), expected, "{phase}");
+        history
+            .write(
+                JOB,
+                Some(job(json!({list: 1, "conditions": conditions(&["FailureTarget", "Failed"])}))),
+            )
+            .unwrap();
+        assert_eq!(
+            history.audit.check_final_state(&[], &[]).err().map(|violation| violation.invariant),
+            expected,
+            "{phase}"
+        );
     }
 }
 
@@ -252,31 +374,65 @@ const CRON_JOB: &str = "/batch/cronjobs/default/c";
 fn indexed(completions: u64, status: Value) -> (&'static str, Option<Value>) {
     (
         JOB,
-        Some(json!({"metadata": {"name": "j", "uid": "job"}, "status": status,
-        "spec": {"parallelism": 1, "completions": completions, "completionMode": "Indexed", "backoffLimitPerIndex": 0}})),
+        Some(json!({
+            "metadata": {"name": "j", "uid": "job"},
+            "status": status,
+            "spec": {
+                "parallelism": 1,
+                "completions": completions,
+                "completionMode": "Indexed",
+                "backoffLimitPerIndex": 0,
+            },
+        })),
     )
 }
 
 fn indexed_pod(phase: &str, index: u64) -> (&'static str, Option<Value>) {
     let mut pod = pod(phase, true, false);
-    pod["metadata"]["annotations"] = json!({"batch.kubernetes.io/job-completion-index": index.to_string()});
+    pod["metadata"]["annotations"] =
+        json!({"batch.kubernetes.io/job-completion-index": index.to_string()});
     (POD, Some(pod))
 }
 
 #[test]
 fn detects_index_violations() {
-    let status = |succeeded: u64, completed: &str, failed: &str| json!({"succeeded": succeeded, "completedIndexes": completed, "failedIndexes": failed});
-    let initial_steps = || vec![indexed(3, json!({})), indexed_pod("Running", 0), indexed_pod("Succeeded", 0)];
-    let with = |extra: Vec<(&'static str, Option<Value>)>| initial_steps().into_iter().chain(extra).collect::<Vec<_>>();
+    let status = |succeeded: u64, completed: &str, failed: &str| {
+        json!({
+            "succeeded": succeeded,
+            "completedIndexes": completed,
+            "failedIndexes": failed,
+        })
+    };
+    let initial_steps =
+        || vec![indexed(3, json!({})), indexed_pod("Running", 0), indexed_pod("Succeeded", 0)];
+    let with = |extra: Vec<(&'static str, Option<Value>)>| {
+        initial_steps().into_iter().chain(extra).collect::<Vec<_>>()
+    };
     let cases = [
         (with(vec![indexed(3, status(1, "0", ""))]), None),
         (with(vec![indexed(3, status(2, "0", ""))]), Some("one counted success per index")),
-        (with(vec![indexed(3, status(1, "1", ""))]), Some("an index is completed by a Pod that succeeded")),
+        (
+            with(vec![indexed(3, status(1, "1", ""))]),
+            Some("an index is completed by a Pod that succeeded"),
+        ),
         (with(vec![indexed(3, status(0, "", "1"))]), Some("a failed index has a failed Pod")),
-        (with(vec![indexed(3, status(1, "0", "0"))]), Some("no index is both completed and failed")),
-        (with(vec![indexed(3, status(1, "0", "")), indexed(3, status(0, "", ""))]), Some("finished indexes stay finished")),
+        (
+            with(vec![indexed(3, status(1, "0", "0"))]),
+            Some("no index is both completed and failed"),
+        ),
+        (
+            with(vec![indexed(3, status(1, "0", "")), indexed(3, status(0, "", ""))]),
+            Some("finished indexes stay finished"),
+        ),
         // The Job is scaled down.
-        (with(vec![indexed(3, status(1, "0", "")), indexed(0, status(1, "0", "")), indexed(0, status(0, "", ""))]), None),
+        (
+            with(vec![
+                indexed(3, status(1, "0", "")),
+                indexed(0, status(1, "0", "")),
+                indexed(0, status(0, "", "")),
+            ]),
+            None,
+        ),
         (with(vec![(POD, Some(pod("Succeeded", false, false)))]), None),
         (
             vec![
@@ -290,7 +446,10 @@ fn detects_index_violations() {
             ],
             Some("a Pod is recorded before finalizer removal"),
         ),
-        (vec![(JOB, Some(job(json!({"completedIndexes": "0"}))))], Some("only Indexed Jobs have indexes")),
+        (
+            vec![(JOB, Some(job(json!({"completedIndexes": "0"}))))],
+            Some("only Indexed Jobs have indexes"),
+        ),
     ];
     for (number, (steps, invariant)) in cases.into_iter().enumerate() {
         assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
@@ -302,19 +461,29 @@ fn detects_schedule_ttl_and_managed_by_violations() {
     let cron_job = |policy: &str, last: &str| {
         (
             CRON_JOB,
-            Some(
-                json!({"metadata": {"name": "c", "uid": "cron"}, "spec": {"concurrencyPolicy": policy}, "status": {"lastScheduleTime": last}}),
-            ),
+            Some(json!({
+                "metadata": {"name": "c", "uid": "cron"},
+                "spec": {"concurrencyPolicy": policy},
+                "status": {"lastScheduleTime": last},
+            })),
         )
     };
     let child = |key: &'static str, scheduled_time: &str, finished: bool| {
-        let status =
-            if finished { json!({"completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])}) } else { json!({}) };
+        let status = if finished {
+            json!({
+                "completionTime": "t",
+                "conditions": conditions(&["SuccessCriteriaMet", "Complete"]),
+            })
+        } else {
+            json!({})
+        };
         let mut job = job(status);
         job["metadata"]["uid"] = json!(key);
         job["spec"]["completions"] = json!(0);
-        job["metadata"]["annotations"] = json!({"batch.kubernetes.io/cronjob-scheduled-timestamp": scheduled_time});
-        job["metadata"]["ownerReferences"] = json!([{"kind": "CronJob", "uid": "cron", "controller": true}]);
+        job["metadata"]["annotations"] =
+            json!({"batch.kubernetes.io/cronjob-scheduled-timestamp": scheduled_time});
+        job["metadata"]["ownerReferences"] =
+            json!([{"kind": "CronJob", "uid": "cron", "controller": true}]);
         (key, Some(job))
     };
     const FIRST_JOB: &str = "/batch/jobs/default/c-1";
@@ -325,7 +494,10 @@ fn detects_schedule_ttl_and_managed_by_violations() {
         job["metadata"]["deletionTimestamp"] = json!(timestamp);
         job["spec"]["ttlSecondsAfterFinished"] = json!(ttl);
         job["spec"]["completions"] = json!(0);
-        job["status"] = json!({"completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
+        job["status"] = json!({
+            "completionTime": "t",
+            "conditions": conditions(&["SuccessCriteriaMet", "Complete"]),
+        });
         job["status"]["conditions"][1]["lastTransitionTime"] = json!("2026-01-01T00:00:00Z");
         (JOB, Some(job))
     };
@@ -335,20 +507,70 @@ fn detects_schedule_ttl_and_managed_by_violations() {
         (JOB, Some(job))
     };
     let cases = [
-        (vec![cron_job("Forbid", "a"), child(FIRST_JOB, "1", true), child(SECOND_JOB, "2", false)], None),
-        (vec![cron_job("Allow", "a"), child(FIRST_JOB, "1", false), child(SECOND_JOB, "2", false)], None),
-        (vec![cron_job("Forbid", "a"), child(FIRST_JOB, "1", false), child(SECOND_JOB, "2", false)], Some("concurrencyPolicy is respected")),
-        (vec![cron_job("Replace", "a"), child(FIRST_JOB, "1", false), child(SECOND_JOB, "2", false)], Some("concurrencyPolicy is respected")),
-        (vec![cron_job("Allow", "a"), child(FIRST_JOB, "1", true), child(SECOND_JOB, "1", false)], Some("a scheduled time runs once")),
-        (vec![cron_job("Allow", "b"), cron_job("Allow", "a")], Some("lastScheduleTime never decreases")),
+        (
+            vec![
+                cron_job("Forbid", "a"),
+                child(FIRST_JOB, "1", true),
+                child(SECOND_JOB, "2", false),
+            ],
+            None,
+        ),
+        (
+            vec![
+                cron_job("Allow", "a"),
+                child(FIRST_JOB, "1", false),
+                child(SECOND_JOB, "2", false),
+            ],
+            None,
+        ),
+        (
+            vec![
+                cron_job("Forbid", "a"),
+                child(FIRST_JOB, "1", false),
+                child(SECOND_JOB, "2", false),
+            ],
+            Some("concurrencyPolicy is respected"),
+        ),
+        (
+            vec![
+                cron_job("Replace", "a"),
+                child(FIRST_JOB, "1", false),
+                child(SECOND_JOB, "2", false),
+            ],
+            Some("concurrencyPolicy is respected"),
+        ),
+        (
+            vec![
+                cron_job("Allow", "a"),
+                child(FIRST_JOB, "1", true),
+                child(SECOND_JOB, "1", false),
+            ],
+            Some("a scheduled time runs once"),
+        ),
+        (
+            vec![cron_job("Allow", "b"), cron_job("Allow", "a")],
+            Some("lastScheduleTime never decreases"),
+        ),
         (vec![deleted(Some(10), "2026-01-01T00:00:10Z")], None),
-        (vec![deleted(Some(10), "2026-01-01T00:00:09Z")], Some("a Job is deleted only by its user or its TTL")),
+        (
+            vec![deleted(Some(10), "2026-01-01T00:00:09Z")],
+            Some("a Job is deleted only by its user or its TTL"),
+        ),
         (vec![deleted(Some(0), "2026-01-01T00:00:03Z")], None),
-        (vec![deleted(Some(0), "2026-01-01T00:00:02Z")], Some("a Job is deleted only by its user or its TTL")),
-        (vec![deleted(None, "2026-01-01T00:00:10Z")], Some("a Job is deleted only by its user or its TTL")),
+        (
+            vec![deleted(Some(0), "2026-01-01T00:00:02Z")],
+            Some("a Job is deleted only by its user or its TTL"),
+        ),
+        (
+            vec![deleted(None, "2026-01-01T00:00:10Z")],
+            Some("a Job is deleted only by its user or its TTL"),
+        ),
         (vec![external(json!({}))], None),
         (vec![external(json!({"active": 1}))], Some("externally managed Jobs are not reconciled")),
-        (vec![external(json!({})), (POD, Some(pod("Pending", true, false)))], Some("externally managed Jobs are not reconciled")),
+        (
+            vec![external(json!({})), (POD, Some(pod("Pending", true, false)))],
+            Some("externally managed Jobs are not reconciled"),
+        ),
     ];
     for (number, (steps, invariant)) in cases.into_iter().enumerate() {
         assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
@@ -361,9 +583,15 @@ fn ignored_failures_need_not_be_recorded() {
         let rules = json!([{"action": action, "onExitCodes": {"operator": "In", "values": [4]}}]);
         (
             JOB,
-            Some(
-                json!({"metadata": {"name": "j", "uid": "job"}, "spec": {"parallelism": 1, "completions": 1, "podFailurePolicy": {"rules": rules}}, "status": {}}),
-            ),
+            Some(json!({
+                "metadata": {"name": "j", "uid": "job"},
+                "spec": {
+                    "parallelism": 1,
+                    "completions": 1,
+                    "podFailurePolicy": {"rules": rules},
+                },
+                "status": {},
+            })),
         )
     };
     let failed = |tracked: bool, code: i64| {
@@ -376,6 +604,14 @@ fn ignored_failures_need_not_be_recorded() {
         ("Ignore", 5, Some("a Pod is recorded before finalizer removal")),
         ("Count", 4, Some("a Pod is recorded before finalizer removal")),
     ] {
-        assert_eq!(History::violated_invariant(&[with_rule(action), failed(true, code), failed(false, code)]), invariant, "{action} {code}");
+        assert_eq!(
+            History::violated_invariant(&[
+                with_rule(action),
+                failed(true, code),
+                failed(false, code)
+            ]),
+            invariant,
+            "{action} {code}"
+        );
     }
 }

@@ -8,7 +8,14 @@ use crate::{fixture::IMAGE, host::Script, random::Random};
 
 /// Actions and exit codes for failure policy rules. Scripted containers exit with 0, 2, 4 to 10,
 /// 137 or 139.
-const RULES: [(&str, i64); 6] = [("Ignore", 4), ("Ignore", 137), ("FailJob", 6), ("FailIndex", 7), ("Count", 8), ("Count", 139)];
+const RULES: [(&str, i64); 6] = [
+    ("Ignore", 4),
+    ("Ignore", 137),
+    ("FailJob", 6),
+    ("FailIndex", 7),
+    ("Count", 8),
+    ("Count", 139),
+];
 
 pub fn job(seed: u64, number: u64) -> PlannedJob {
     let mut random = Random::new(seed, "job", number);
@@ -60,14 +67,18 @@ pub fn job(seed: u64, number: u64) -> PlannedJob {
     }
     let script = script(&mut random, &spec);
     let metadata = json!({"name": name, "annotations": annotations});
-    let manifest = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec});
+    let manifest =
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec});
     PlannedJob { name, manifest, container, script }
 }
 
 pub fn cron_job(seed: u64, number: u64) -> PlannedCronJob {
     let mut random = Random::new(seed, "cron job", number);
     let (name, container) = (format!("cron-{number}"), format!("tick-{number}"));
-    let job = json!({"template": template(&mut random, &container), "backoffLimit": random.pick(&[0, 1])});
+    let job = json!({
+        "template": template(&mut random, &container),
+        "backoffLimit": random.pick(&[0, 1]),
+    });
     let script = script(&mut random, &job);
     let mut spec = json!({
         "schedule": random.pick(&["@every 5s", "@every 20s", "* * * * *", "*/2 * * * *"]),
@@ -82,7 +93,12 @@ pub fn cron_job(seed: u64, number: u64) -> PlannedCronJob {
     if random.chance(300) {
         spec["timeZone"] = json!("Europe/Berlin");
     }
-    let manifest = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": name}, "spec": spec});
+    let manifest = json!({
+        "apiVersion": "batch/v1",
+        "kind": "CronJob",
+        "metadata": {"name": name},
+        "spec": spec,
+    });
     PlannedCronJob { name, manifest, container, script }
 }
 
@@ -98,7 +114,14 @@ fn template(random: &mut Random, container: &str) -> Value {
     if random.chance(500) {
         // Evict from a lost node sooner than the default of five minutes.
         let seconds = random.pick(&[0, 5, 40]);
-        let tolerates = |key: &str| json!({"key": format!("node.kubernetes.io/{key}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+        let tolerates = |key: &str| {
+            json!({
+                "key": format!("node.kubernetes.io/{key}"),
+                "operator": "Exists",
+                "effect": "NoExecute",
+                "tolerationSeconds": seconds,
+            })
+        };
         spec["tolerations"] = json!([tolerates("not-ready"), tolerates("unreachable")]);
     }
     json!({ "spec": spec })
@@ -108,7 +131,8 @@ fn make_indexed(random: &mut Random, spec: &mut Value) {
     let completions = random.between(1, 6);
     spec["completionMode"] = json!("Indexed");
     spec["completions"] = json!(completions);
-    spec["parallelism"] = json!(if random.chance(400) { completions } else { random.between(1, 4) });
+    spec["parallelism"] =
+        json!(if random.chance(400) { completions } else { random.between(1, 4) });
     if random.chance(500) {
         // With a per-index limit, `OnFailure` would restart forever.
         spec["template"]["spec"]["restartPolicy"] = json!("Never");
@@ -124,7 +148,12 @@ fn make_indexed(random: &mut Random, spec: &mut Value) {
         spec["successPolicy"] = random.pick(&[
             json!({"rules": [{"succeededCount": count}]}),
             json!({"rules": [{"succeededIndexes": all}]}),
-            json!({"rules": [{"succeededIndexes": last.to_string()}, {"succeededIndexes": all, "succeededCount": 1}]}),
+            json!({
+                "rules": [
+                    {"succeededIndexes": last.to_string()},
+                    {"succeededIndexes": all, "succeededCount": 1}
+                ],
+            }),
         ]);
     }
 }
@@ -133,15 +162,18 @@ fn add_failure_policy(random: &mut Random, spec: &mut Value) {
     let per_index = !spec["backoffLimitPerIndex"].is_null();
     let mut rules = Vec::new();
     if random.chance(500) {
-        rules.push(
-            json!({"action": random.pick(&["Ignore", "Ignore", "Count", "FailJob"]), "onPodConditions": [{"type": "DisruptionTarget"}]}),
-        );
+        rules.push(json!({
+            "action": random.pick(&["Ignore", "Ignore", "Count", "FailJob"]),
+            "onPodConditions": [{"type": "DisruptionTarget"}],
+        }));
     }
     for _ in 0..random.between(1, 3) {
         let (action, code) = random.pick(&RULES);
         if action != "FailIndex" || per_index {
             let operator = if action == "Count" && random.chance(300) { "NotIn" } else { "In" };
-            rules.push(json!({"action": action, "onExitCodes": {"operator": operator, "values": [code]}}));
+            rules.push(
+                json!({"action": action, "onExitCodes": {"operator": operator, "values": [code]}}),
+            );
         }
     }
     if !rules.is_empty() {
@@ -150,10 +182,21 @@ fn add_failure_policy(random: &mut Random, spec: &mut Value) {
 }
 
 fn script(random: &mut Random, spec: &Value) -> Script {
-    let endless = spec["template"]["spec"]["restartPolicy"] == "OnFailure" && !spec["backoffLimitPerIndex"].is_null();
+    let endless = spec["template"]["spec"]["restartPolicy"] == "OnFailure"
+        && !spec["backoffLimitPerIndex"].is_null();
     Script {
-        failures_per_thousand: random.pick(if endless { &[0, 200][..] } else { &[0, 0, 200, 500, 1000] }),
-        run_times_ms: random.pick(&[vec![0], vec![0, 200, 1500], vec![3000], vec![500, 5000, 20_000], vec![45_000]]),
+        failures_per_thousand: random.pick(if endless {
+            &[0, 200][..]
+        } else {
+            &[0, 0, 200, 500, 1000]
+        }),
+        run_times_ms: random.pick(&[
+            vec![0],
+            vec![0, 200, 1500],
+            vec![3000],
+            vec![500, 5000, 20_000],
+            vec![45_000],
+        ]),
         ignores_sigterm: random.chance(150),
     }
 }

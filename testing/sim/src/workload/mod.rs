@@ -63,7 +63,8 @@ pub struct PlannedJob {
 impl PlannedJob {
     /// Returns whether the containers would restart forever unless the Job stopped them.
     fn restarts_forever(&self) -> bool {
-        self.script.failures_per_thousand == 1000 && self.manifest["spec"]["template"]["spec"]["restartPolicy"] == "OnFailure"
+        self.script.failures_per_thousand == 1000
+            && self.manifest["spec"]["template"]["spec"]["restartPolicy"] == "OnFailure"
     }
 
     /// Returns whether the failure policy may ignore every Pod, each killed by its own deadline.
@@ -72,7 +73,9 @@ impl PlannedJob {
         let spec = &self.manifest["spec"];
         let ignores = |rule: &Value| rule["action"] == "Ignore";
         !spec["template"]["spec"]["activeDeadlineSeconds"].is_null()
-            && spec["podFailurePolicy"]["rules"].as_array().is_some_and(|rules| rules.iter().any(ignores))
+            && spec["podFailurePolicy"]["rules"]
+                .as_array()
+                .is_some_and(|rules| rules.iter().any(ignores))
     }
 
     fn is_elastic(&self) -> bool {
@@ -101,10 +104,14 @@ pub struct Workload {
 impl Workload {
     pub fn new(seed: u64, nodes: usize, controllers: usize) -> Self {
         let mut random = Random::new(seed, "workload", 0);
-        let (shortest, longest) = if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
+        let (shortest, longest) =
+            if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
         let chaos_ms = random.between(shortest, longest);
-        let jobs: Vec<PlannedJob> = (0..random.between(1, 4)).map(|number| generators::job(seed, number)).collect();
-        let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1])).map(|number| generators::cron_job(seed, number)).collect();
+        let jobs: Vec<PlannedJob> =
+            (0..random.between(1, 4)).map(|number| generators::job(seed, number)).collect();
+        let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1]))
+            .map(|number| generators::cron_job(seed, number))
+            .collect();
         let mut timeline = Vec::new();
         for (index, job) in jobs.iter().enumerate() {
             plan_job_actions(&mut random, index, job, chaos_ms, &mut timeline);
@@ -119,14 +126,24 @@ impl Workload {
 }
 
 /// Plans the creation, updates and possible deletion of one Job, and changes to its Pods.
-fn plan_job_actions(random: &mut Random, index: usize, job: &PlannedJob, chaos_ms: u64, timeline: &mut Vec<(u64, Action)>) {
+fn plan_job_actions(
+    random: &mut Random,
+    index: usize,
+    job: &PlannedJob,
+    chaos_ms: u64,
+    timeline: &mut Vec<(u64, Action)>,
+) {
     let created = random.between(0, chaos_ms / 2);
     timeline.push((created, Action::CreateJob(index)));
     let later = |random: &mut Random| random.between(created, chaos_ms);
     if random.chance(250) {
         let time = later(random);
         // Orphans that restart forever would never free their node capacity.
-        let policy = random.pick(if job.restarts_forever() { &["Background", "Foreground"][..] } else { &["Background", "Foreground", "Orphan"] });
+        let policy = random.pick(if job.restarts_forever() {
+            &["Background", "Foreground"][..]
+        } else {
+            &["Background", "Foreground", "Orphan"]
+        });
         timeline.push((time, Action::DeleteJob(index, policy)));
         if random.chance(500) {
             // Reuse the name while the old Job may still be terminating. A manual selector adopts
@@ -134,10 +151,19 @@ fn plan_job_actions(random: &mut Random, index: usize, job: &PlannedJob, chaos_m
             timeline.push((random.between(time, chaos_ms), Action::CreateJob(index)));
         }
     }
-    let mut change = |random: &mut Random, spec: Value| timeline.push((later(random), Action::PatchJob(index, spec)));
+    let mut change = |random: &mut Random, spec: Value| {
+        timeline.push((later(random), Action::PatchJob(index, spec)))
+    };
     for _ in 0..random.pick(&[0, 0, 1, 3]) {
         let number = random.between(0, 5);
-        change(random, if job.is_elastic() { json!({"parallelism": number, "completions": number}) } else { json!({"parallelism": number}) });
+        change(
+            random,
+            if job.is_elastic() {
+                json!({"parallelism": number, "completions": number})
+            } else {
+                json!({"parallelism": number})
+            },
+        );
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2, 4]) {
         let suspend = random.chance(600);
@@ -151,8 +177,9 @@ fn plan_job_actions(random: &mut Random, index: usize, job: &PlannedJob, chaos_m
         let (deadline, limit) = (random.pick(&[None, Some(1), Some(90)]), random.between(0, 4));
         change(random, json!({"activeDeadlineSeconds": deadline, "backoffLimit": limit}));
     }
-    let mut change_pod =
-        |random: &mut Random, change: PodChange| timeline.push((later(random), Action::Pod { job: index, choice: random.next(), change }));
+    let mut change_pod = |random: &mut Random, change: PodChange| {
+        timeline.push((later(random), Action::Pod { job: index, choice: random.next(), change }))
+    };
     for _ in 0..random.pick(&[0, 0, 1, 3]) {
         let grace = random.pick(&[None, Some(0), Some(1)]);
         change_pod(random, PodChange::Delete(grace));
@@ -171,7 +198,13 @@ fn plan_job_actions(random: &mut Random, index: usize, job: &PlannedJob, chaos_m
 }
 
 /// Plans crashes, partitions, host resets and clock jumps.
-fn plan_faults(seed: u64, chaos_ms: u64, nodes: usize, controllers: usize, timeline: &mut Vec<(u64, Action)>) {
+fn plan_faults(
+    seed: u64,
+    chaos_ms: u64,
+    nodes: usize,
+    controllers: usize,
+    timeline: &mut Vec<(u64, Action)>,
+) {
     let mut random = Random::new(seed, "crashes", 0);
     let mut components = vec![Component::Server];
     components.extend((0..controllers).map(Component::Controllers));
@@ -180,12 +213,16 @@ fn plan_faults(seed: u64, chaos_ms: u64, nodes: usize, controllers: usize, timel
         for _ in 0..random.pick(&[0, 0, 1, 2, 4]) {
             let time = random.between(0, chaos_ms);
             timeline.push((time, Action::Crash(component)));
-            timeline.push((time + random.pick(&[10, 500, 3000, 30_000]), Action::Restart(component)));
+            timeline
+                .push((time + random.pick(&[10, 500, 3000, 30_000]), Action::Restart(component)));
         }
         if component != Component::Server && random.chance(150) {
             let time = random.between(0, chaos_ms);
             timeline.push((time, Action::Partition(component)));
-            timeline.push((time + random.pick(&[100, 4000, 12_000, 60_000]), Action::Reconnect(component)));
+            timeline.push((
+                time + random.pick(&[100, 4000, 12_000, 60_000]),
+                Action::Reconnect(component),
+            ));
         }
     }
     for node in 0..nodes {
@@ -195,8 +232,10 @@ fn plan_faults(seed: u64, chaos_ms: u64, nodes: usize, controllers: usize, timel
             let time = random.between(0, chaos_ms / 2);
             let recovery_time = time + random.between(40_000, 400_000);
             let agent = Component::Agent(node);
-            let (failure, recovery) =
-                random.pick(&[(Action::Crash(agent), Action::Restart(agent)), (Action::Partition(agent), Action::Reconnect(agent))]);
+            let (failure, recovery) = random.pick(&[
+                (Action::Crash(agent), Action::Restart(agent)),
+                (Action::Partition(agent), Action::Reconnect(agent)),
+            ]);
             timeline.push((time, failure));
             timeline.push((recovery_time, recovery));
             if random.chance(400) {
@@ -209,6 +248,9 @@ fn plan_faults(seed: u64, chaos_ms: u64, nodes: usize, controllers: usize, timel
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2]) {
         let seconds = i64::try_from(random.between(1, 120)).unwrap_or(1);
-        timeline.push((random.between(0, chaos_ms), Action::ClockJump(if random.chance(250) { -seconds } else { seconds })));
+        timeline.push((
+            random.between(0, chaos_ms),
+            Action::ClockJump(if random.chance(250) { -seconds } else { seconds }),
+        ));
     }
 }

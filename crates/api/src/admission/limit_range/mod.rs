@@ -2,18 +2,22 @@
 //!
 //! Defaults only fill in missing amounts. Violations are returned as messages for a 403 response.
 
+use piecework_json::{Text, Value, json};
+
 use super::{
     pod_resources::{Amounts, amounts, effective},
     quota::format_amount,
 };
 use crate::{kind::Kind, quantity::Quantity};
-use piecework_json::{Text, Value, json};
 
 /// Annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 fn items<'a>(ranges: &'a [&Value], limit_type: &'a str) -> impl Iterator<Item = &'a Value> {
-    ranges.iter().flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten()).filter(move |item| item["type"] == limit_type)
+    ranges
+        .iter()
+        .flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten())
+        .filter(move |item| item["type"] == limit_type)
 }
 
 /// Fills in the default requests and limits of the Pod's containers.
@@ -21,15 +25,29 @@ pub fn apply_defaults(ranges: &[&Value], pod: &mut Value) {
     let (mut limits, mut requests) = (Vec::new(), Vec::new());
     for item in items(ranges, "Container") {
         for (list, field) in [(&mut limits, "default"), (&mut requests, "defaultRequest")] {
-            list.extend(item[field].as_object().into_iter().flatten().map(|(name, amount)| (name.clone(), amount.clone())));
+            list.extend(
+                item[field]
+                    .as_object()
+                    .into_iter()
+                    .flatten()
+                    .map(|(name, amount)| (name.clone(), amount.clone())),
+            );
         }
     }
     if limits.is_empty() && requests.is_empty() {
         return;
     }
     let mut notes = Vec::new();
-    for (field, container_type) in [("containers", "container"), ("initContainers", "init container")] {
-        for container in pod["spec"].get_mut(field).and_then(Value::as_array_mut).into_iter().flatten().filter(|c| c.is_object()) {
+    for (field, container_type) in
+        [("containers", "container"), ("initContainers", "init container")]
+    {
+        for container in pod["spec"]
+            .get_mut(field)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+            .filter(|c| c.is_object())
+        {
             let name = container["name"].as_str().unwrap_or_default().to_owned();
             for (list, defaults) in [("request", &requests), ("limit", &limits)] {
                 let set = fill_missing(container, &format!("{list}s"), defaults);
@@ -40,7 +58,8 @@ pub fn apply_defaults(ranges: &[&Value], pod: &mut Value) {
         }
     }
     if !notes.is_empty() {
-        pod["metadata"]["annotations"][ANNOTATION] = json!(format!("LimitRanger plugin set: {}", notes.join("; ")));
+        pod["metadata"]["annotations"][ANNOTATION] =
+            json!(format!("LimitRanger plugin set: {}", notes.join("; ")));
     }
 }
 
@@ -61,7 +80,11 @@ fn fill_missing(container: &mut Value, list: &str, defaults: &[(Text, Value)]) -
 ///
 /// As upstream, only the first violated range is reported and duplicate messages are dropped.
 pub fn violations(ranges: &[&Value], kind: &Kind, object: &Value) -> Vec<String> {
-    ranges.iter().map(|range| range_violations(range, kind, object)).find(|violations| !violations.is_empty()).unwrap_or_default()
+    ranges
+        .iter()
+        .map(|range| range_violations(range, kind, object))
+        .find(|violations| !violations.is_empty())
+        .unwrap_or_default()
 }
 
 fn range_violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
@@ -81,12 +104,27 @@ fn range_violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
 /// Checks a Pod against one entry of a LimitRange.
 pub(crate) fn check_pod(item: &Value, object: &Value, violations: &mut Vec<String>) {
     if item["type"] == "Container" {
-        for container in ["containers", "initContainers"].iter().flat_map(|field| object["spec"][field].as_array().into_iter().flatten()) {
+        for container in ["containers", "initContainers"]
+            .iter()
+            .flat_map(|field| object["spec"][field].as_array().into_iter().flatten())
+        {
             let resources = &container["resources"];
-            check(item, "Container", &amounts(&resources["requests"]), &amounts(&resources["limits"]), violations);
+            check(
+                item,
+                "Container",
+                &amounts(&resources["requests"]),
+                &amounts(&resources["limits"]),
+                violations,
+            );
         }
     } else if item["type"] == "Pod" {
-        check(item, "Pod", &effective(&object["spec"], "requests"), &effective(&object["spec"], "limits"), violations);
+        check(
+            item,
+            "Pod",
+            &effective(&object["spec"], "requests"),
+            &effective(&object["spec"], "limits"),
+            violations,
+        );
     }
 }
 
@@ -96,11 +134,24 @@ pub(crate) fn check_claim(item: &Value, object: &Value, violations: &mut Vec<Str
         return;
     }
     let requests = amounts(&object["spec"]["resources"]["requests"]);
-    check(&json!({"min": item["min"]}), "PersistentVolumeClaim", &requests, &Amounts::new(), violations);
+    check(
+        &json!({"min": item["min"]}),
+        "PersistentVolumeClaim",
+        &requests,
+        &Amounts::new(),
+        violations,
+    );
     // Limits on a claim have no effect, so the maximum applies to the request.
     let max_violations = amounts(&item["max"]).into_iter().filter_map(|(name, maximum)| {
-        let constraint = Constraint { label: "maximum", limit_type: "PersistentVolumeClaim", name: &name, text: quantity_str(item, "max", &name) };
-        let Some(request) = requests.get(&name) else { return Some(constraint.missing_message("request")) };
+        let constraint = Constraint {
+            label: "maximum",
+            limit_type: "PersistentVolumeClaim",
+            name: &name,
+            text: quantity_str(item, "max", &name),
+        };
+        let Some(request) = requests.get(&name) else {
+            return Some(constraint.missing_message("request"));
+        };
         (*request > maximum).then(|| constraint.violation_message("request", *request))
     });
     violations.extend(max_violations);
@@ -126,52 +177,100 @@ impl Constraint<'_> {
 
     fn violation_message(&self, amount: &str, actual: Quantity) -> String {
         let Constraint { label, limit_type, name, text } = self;
-        format!("{label} {name} usage per {limit_type} is {text}, but {amount} is {}", format_amount(name, actual))
+        format!(
+            "{label} {name} usage per {limit_type} is {text}, but {amount} is {}",
+            format_amount(name, actual)
+        )
     }
 }
 
 /// Returns the first violation of the minimum for resource `name`.
-fn check_min(item: &Value, limit_type: &str, name: &str, requests: &Amounts, limits: &Amounts) -> Option<String> {
+fn check_min(
+    item: &Value,
+    limit_type: &str,
+    name: &str,
+    requests: &Amounts,
+    limits: &Amounts,
+) -> Option<String> {
     let minimum = amounts(&item["min"]).get(name).copied()?;
-    let constraint = Constraint { label: "minimum", limit_type, name, text: quantity_str(item, "min", name) };
-    let Some(request) = requests.get(name) else { return Some(constraint.missing_message("request")) };
+    let constraint =
+        Constraint { label: "minimum", limit_type, name, text: quantity_str(item, "min", name) };
+    let Some(request) = requests.get(name) else {
+        return Some(constraint.missing_message("request"));
+    };
     if *request < minimum {
         return Some(constraint.violation_message("request", *request));
     }
-    limits.get(name).filter(|limit| **limit < minimum).map(|limit| constraint.violation_message("limit", *limit))
+    limits
+        .get(name)
+        .filter(|limit| **limit < minimum)
+        .map(|limit| constraint.violation_message("limit", *limit))
 }
 
 /// Returns the first violation of the maximum for resource `name`.
-fn check_max(item: &Value, limit_type: &str, name: &str, requests: &Amounts, limits: &Amounts) -> Option<String> {
+fn check_max(
+    item: &Value,
+    limit_type: &str,
+    name: &str,
+    requests: &Amounts,
+    limits: &Amounts,
+) -> Option<String> {
     let maximum = amounts(&item["max"]).get(name).copied()?;
-    let constraint = Constraint { label: "maximum", limit_type, name, text: quantity_str(item, "max", name) };
+    let constraint =
+        Constraint { label: "maximum", limit_type, name, text: quantity_str(item, "max", name) };
     let Some(limit) = limits.get(name) else { return Some(constraint.missing_message("limit")) };
     if *limit > maximum {
         return Some(constraint.violation_message("limit", *limit));
     }
-    requests.get(name).filter(|request| **request > maximum).map(|request| constraint.violation_message("request", *request))
+    requests
+        .get(name)
+        .filter(|request| **request > maximum)
+        .map(|request| constraint.violation_message("request", *request))
 }
 
-fn check(item: &Value, limit_type: &str, requests: &Amounts, limits: &Amounts, violations: &mut Vec<String>) {
-    violations.extend(amounts(&item["min"]).keys().filter_map(|name| check_min(item, limit_type, name, requests, limits)));
-    violations.extend(amounts(&item["max"]).keys().filter_map(|name| check_max(item, limit_type, name, requests, limits)));
+fn check(
+    item: &Value,
+    limit_type: &str,
+    requests: &Amounts,
+    limits: &Amounts,
+    violations: &mut Vec<String>,
+) {
+    violations.extend(
+        amounts(&item["min"])
+            .keys()
+            .filter_map(|name| check_min(item, limit_type, name, requests, limits)),
+    );
+    violations.extend(
+        amounts(&item["max"])
+            .keys()
+            .filter_map(|name| check_max(item, limit_type, name, requests, limits)),
+    );
     for (name, ratio) in amounts(&item["maxLimitRequestRatio"]) {
         let text = quantity_str(item, "maxLimitRequestRatio", &name);
-        let positive_amount = |amounts: &Amounts| amounts.get(&name).copied().filter(|amount| amount.nano > 0);
+        let positive_amount =
+            |amounts: &Amounts| amounts.get(&name).copied().filter(|amount| amount.nano > 0);
         match (positive_amount(requests), positive_amount(limits)) {
             (Some(request), Some(limit)) => {
                 if exceeds(limit, request, ratio) {
-                    let millionths = limit.nano.saturating_mul(1_000_000).saturating_add(request.nano / 2) / request.nano.max(1);
-                    let provided = format!("{}.{:06}", millionths / 1_000_000, millionths % 1_000_000);
-                    violations.push(format!("{name} max limit to request ratio per {limit_type} is {text}, but provided ratio is {provided}"));
+                    let millionths =
+                        limit.nano.saturating_mul(1_000_000).saturating_add(request.nano / 2)
+                            / request.nano.max(1);
+                    let provided =
+                        format!("{}.{:06}", millionths / 1_000_000, millionths % 1_000_000);
+                    violations.push(format!(
+                        "{name} max limit to request ratio per {limit_type} \
+                         is {text}, but provided ratio is {provided}"
+                    ));
                 }
             }
-            (None, _) => {
-                violations.push(format!("{name} max limit to request ratio per {limit_type} is {text}, but no request is specified or request is 0"))
-            }
-            (_, None) => {
-                violations.push(format!("{name} max limit to request ratio per {limit_type} is {text}, but no limit is specified or limit is 0"))
-            }
+            (None, _) => violations.push(format!(
+                "{name} max limit to request ratio per {limit_type} is \
+                     {text}, but no request is specified or request is 0"
+            )),
+            (_, None) => violations.push(format!(
+                "{name} max limit to request ratio per {limit_type} is \
+                     {text}, but no limit is specified or limit is 0"
+            )),
         }
     }
 }
@@ -180,7 +279,8 @@ fn check(item: &Value, limit_type: &str, requests: &Amounts, limits: &Amounts, v
 fn exceeds(limit: Quantity, request: Quantity, ratio: Quantity) -> bool {
     const NANO: i128 = 1_000_000_000;
     let (whole, rest) = (ratio.nano / NANO, ratio.nano % NANO);
-    let allowed = request.nano.saturating_mul(whole).saturating_add(request.nano.saturating_mul(rest) / NANO);
+    let allowed =
+        request.nano.saturating_mul(whole).saturating_add(request.nano.saturating_mul(rest) / NANO);
     limit.nano > allowed
 }
 

@@ -9,17 +9,32 @@ fn range(item: Value) -> Value {
 }
 
 fn pod(requests: Value, limits: Value) -> Value {
-    json!({"metadata": {}, "spec": {"containers": [{"name": "c", "resources": {"requests": requests, "limits": limits}}]}})
+    json!({
+        "metadata": {},
+        "spec": {
+            "containers": [{"name": "c", "resources": {"requests": requests, "limits": limits}}],
+        },
+    })
 }
 
 #[test]
 fn fills_missing_container_resources() {
-    let range = range(json!({"type": "Container", "default": {"cpu": "1", "memory": "1Gi"}, "defaultRequest": {"cpu": "500m"}}));
+    let range = range(json!({
+        "type": "Container",
+        "default": {"cpu": "1", "memory": "1Gi"},
+        "defaultRequest": {"cpu": "500m"},
+    }));
     let mut object = pod(json!({"cpu": "100m"}), json!({"memory": "2Gi"}));
     apply_defaults(&[&range], &mut object);
     let resources = &object["spec"]["containers"][0]["resources"];
-    assert_eq!(resources, &json!({"requests": {"cpu": "100m"}, "limits": {"memory": "2Gi", "cpu": "1"}}));
-    assert_eq!(object["metadata"]["annotations"][ANNOTATION], "LimitRanger plugin set: cpu limit for container c");
+    assert_eq!(
+        resources,
+        &json!({"requests": {"cpu": "100m"}, "limits": {"memory": "2Gi", "cpu": "1"}})
+    );
+    assert_eq!(
+        object["metadata"]["annotations"][ANNOTATION],
+        "LimitRanger plugin set: cpu limit for container c"
+    );
     let before = object.clone();
     apply_defaults(&[], &mut object);
     apply_defaults(&[&range], &mut object);
@@ -44,7 +59,11 @@ fn rejects_amounts_outside_range() {
             none.clone(),
             vec!["minimum cpu usage per Container is 100m.  No request is specified"],
         ),
-        (json!({"type": "Container", "max": {"cpu": "1"}}), cpu("1", "2"), vec!["maximum cpu usage per Container is 1, but limit is 2"]),
+        (
+            json!({"type": "Container", "max": {"cpu": "1"}}),
+            cpu("1", "2"),
+            vec!["maximum cpu usage per Container is 1, but limit is 2"],
+        ),
         (
             json!({"type": "Container", "max": {"cpu": "1"}}),
             none.clone(),
@@ -55,14 +74,24 @@ fn rejects_amounts_outside_range() {
         (
             json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "1500m"}}),
             cpu("1", "2"),
-            vec!["cpu max limit to request ratio per Container is 1500m, but provided ratio is 2.000000"],
+            vec![
+                "cpu max limit to request ratio per Container is 1500m, but provided ratio is \
+                 2.000000",
+            ],
         ),
         (
             json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "2"}}),
             none,
-            vec!["cpu max limit to request ratio per Container is 2, but no request is specified or request is 0"],
+            vec![
+                "cpu max limit to request ratio per Container is 2, but no request is specified \
+                 or request is 0",
+            ],
         ),
-        (json!({"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}}), cpu("1", "1"), vec![]),
+        (
+            json!({"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}}),
+            cpu("1", "1"),
+            vec![],
+        ),
     ];
     for (item, object, expected) in rows {
         assert_eq!(violations(&[&range(item.clone())], kind, &object), expected, "{item}");
@@ -71,12 +100,25 @@ fn rejects_amounts_outside_range() {
     let second = two["spec"]["containers"][0].clone();
     two["spec"]["containers"].as_array_mut().unwrap().push(second);
     let total = range(json!({"type": "Pod", "max": {"cpu": "1500m"}}));
-    assert_eq!(violations(&[&total], kind, &two), ["maximum cpu usage per Pod is 1500m, but limit is 2"]);
+    assert_eq!(
+        violations(&[&total], kind, &two),
+        ["maximum cpu usage per Pod is 1500m, but limit is 2"]
+    );
     // Identical violations are reported once, and only for the first violated range.
     let each = range(json!({"type": "Container", "max": {"cpu": "500m"}}));
-    assert_eq!(violations(&[&each, &total], kind, &two), ["maximum cpu usage per Container is 500m, but limit is 1"]);
+    assert_eq!(
+        violations(&[&each, &total], kind, &two),
+        ["maximum cpu usage per Container is 500m, but limit is 1"]
+    );
     let claim = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
-    let small = range(json!({"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "1Gi"}}));
+    let small = range(json!({
+        "type": "PersistentVolumeClaim",
+        "min": {"storage": "1Gi"},
+        "max": {"storage": "1Gi"},
+    }));
     let expected = ["maximum storage usage per PersistentVolumeClaim is 1Gi, but request is 2Gi"];
-    assert_eq!(violations(&[&small], by_kind("v1", "PersistentVolumeClaim").unwrap(), &claim), expected);
+    assert_eq!(
+        violations(&[&small], by_kind("v1", "PersistentVolumeClaim").unwrap(), &claim),
+        expected
+    );
 }

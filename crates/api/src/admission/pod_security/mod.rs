@@ -68,7 +68,9 @@ impl Level {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        [Level::Privileged, Level::Baseline, Level::Restricted].into_iter().find(|level| level.name() == text)
+        [Level::Privileged, Level::Baseline, Level::Restricted]
+            .into_iter()
+            .find(|level| level.name() == text)
     }
 }
 
@@ -93,14 +95,26 @@ impl fmt::Display for Policy {
 /// violations.
 pub fn policy(namespace: &Value, mode: Mode) -> Policy {
     let label = |name: &str| namespace["metadata"]["labels"][name].as_str();
-    let version = |mode: Mode| label(&format!("{}-version", mode.label())).map(|text| if is_version(text) { text } else { LATEST });
+    let version = |mode: Mode| {
+        label(&format!("{}-version", mode.label()))
+            .map(|text| if is_version(text) { text } else { LATEST })
+    };
     let enforced = label(Mode::Enforce.label());
     let (level, version) = match (mode, label(mode.label())) {
-        (Mode::Enforce, text) => (text.map_or(Level::Privileged, |text| Level::parse(text).unwrap_or(Level::Restricted)), version(mode)),
-        (Mode::Warn, Some(text)) => (Level::parse(text).unwrap_or(Level::Privileged), version(mode)),
+        (Mode::Enforce, text) => (
+            text.map_or(Level::Privileged, |text| Level::parse(text).unwrap_or(Level::Restricted)),
+            version(mode),
+        ),
+        (Mode::Warn, Some(text)) => {
+            (Level::parse(text).unwrap_or(Level::Privileged), version(mode))
+        }
         (Mode::Warn, None) => {
             let level = enforced.and_then(Level::parse).unwrap_or(Level::Privileged);
-            (level, version(mode).or_else(|| version(Mode::Enforce).filter(|_| level > Level::Privileged)))
+            (
+                level,
+                version(mode)
+                    .or_else(|| version(Mode::Enforce).filter(|_| level > Level::Privileged)),
+            )
         }
     };
     Policy { level, version: version.unwrap_or(LATEST).to_owned() }
@@ -110,7 +124,9 @@ const LATEST: &str = "latest";
 
 fn is_version(text: &str) -> bool {
     let minor = text.strip_prefix("v1.").unwrap_or_default();
-    let number = !minor.is_empty() && minor.bytes().all(|byte| byte.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
+    let number = !minor.is_empty()
+        && minor.bytes().all(|byte| byte.is_ascii_digit())
+        && (minor == "0" || !minor.starts_with('0'));
     text == LATEST || number
 }
 
@@ -125,11 +141,19 @@ pub fn label_errors(namespace: &Value) -> Vec<FieldError> {
                 (|text| Level::parse(text).is_some()) as fn(&str) -> bool,
                 "must be one of privileged, baseline, restricted",
             ),
-            (format!("pod-security.kubernetes.io/{mode}-version"), is_version, "must be \"latest\" or \"v1.x\""),
+            (
+                format!("pod-security.kubernetes.io/{mode}-version"),
+                is_version,
+                "must be \"latest\" or \"v1.x\"",
+            ),
         ] {
             let value = labels.and_then(|labels| labels.get(&name)).and_then(Value::as_str);
             if let Some(value) = value.filter(|value| !is_valid(value)) {
-                errors.push(FieldError::invalid(format!("metadata.labels[{name}]"), value, message));
+                errors.push(FieldError::invalid(
+                    format!("metadata.labels[{name}]"),
+                    value,
+                    message,
+                ));
             }
         }
     }
@@ -151,15 +175,22 @@ pub fn violations(level: Level, metadata: &Value, spec: &Value) -> Vec<Violation
 /// Formats violations as a comma-separated list of `reason (detail)`. Returns `None` if there are
 /// none.
 pub fn format_violations(violations: &[Violation]) -> Option<String> {
-    (!violations.is_empty()).then(|| violations.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+    (!violations.is_empty())
+        .then(|| violations.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
 }
 
 /// Builds the warnings returned when existing Pods violate a namespace's new enforce level. `pods`
 /// holds each Pod's name and violations.
-pub fn existing_pod_warnings(namespace: &str, policy: &Policy, pods: &[(&str, Vec<Violation>)]) -> Vec<String> {
-    let mut by_reasons: std::collections::BTreeMap<String, Vec<&str>> = std::collections::BTreeMap::new();
+pub fn existing_pod_warnings(
+    namespace: &str,
+    policy: &Policy,
+    pods: &[(&str, Vec<Violation>)],
+) -> Vec<String> {
+    let mut by_reasons: std::collections::BTreeMap<String, Vec<&str>> =
+        std::collections::BTreeMap::new();
     for (name, violations) in pods.iter().filter(|(_, violations)| !violations.is_empty()) {
-        let reasons: Vec<&str> = violations.iter().map(|violation| violation.reason.as_str()).collect();
+        let reasons: Vec<&str> =
+            violations.iter().map(|violation| violation.reason.as_str()).collect();
         by_reasons.entry(reasons.join(", ")).or_default().push(name);
     }
     let mut warnings: Vec<String> = by_reasons
@@ -176,7 +207,13 @@ pub fn existing_pod_warnings(namespace: &str, policy: &Policy, pods: &[(&str, Ve
     warnings.sort();
     if !warnings.is_empty() {
         let text = policy.to_string();
-        warnings.insert(0, format!("existing pods in namespace {namespace:?} violate the new PodSecurity enforce level {text:?}"));
+        warnings.insert(
+            0,
+            format!(
+                "existing pods in namespace {namespace:?} violate the new \
+             PodSecurity enforce level {text:?}"
+            ),
+        );
     }
     warnings
 }
@@ -213,8 +250,9 @@ fn matching_containers(spec: &Value, predicate: impl Fn(&Value) -> bool) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     fn evaluate(level: Level, spec: Value) -> String {
         format_violations(&violations(level, &json!({}), &spec)).unwrap_or_default()
@@ -222,34 +260,76 @@ mod tests {
 
     #[test]
     fn baseline() {
-        let one = |context: Value| json!({"containers": [{"name": "a", "securityContext": context}]});
+        let one =
+            |context: Value| json!({"containers": [{"name": "a", "securityContext": context}]});
         let rows = [
             (one(json!({})), ""),
-            (one(json!({"privileged": true})), r#"privileged (container "a" must not set securityContext.privileged=true)"#),
-            (json!({"hostNetwork": true, "hostPID": true, "containers": []}), "host namespaces (hostNetwork=true, hostPID=true)"),
             (
-                json!({"containers": [], "volumes": [{"name": "v", "hostPath": {"path": "/"}}, {"name": "w", "hostPath": {"path": "/"}}]}),
+                one(json!({"privileged": true})),
+                r#"privileged (container "a" must not set securityContext.privileged=true)"#,
+            ),
+            (
+                json!({"hostNetwork": true, "hostPID": true, "containers": []}),
+                "host namespaces (hostNetwork=true, hostPID=true)",
+            ),
+            (
+                json!({
+                    "containers": [],
+                    "volumes": [
+                        {"name": "v", "hostPath": {"path": "/"}},
+                        {"name": "w", "hostPath": {"path": "/"}}
+                    ],
+                }),
                 r#"hostPath volumes (volumes "v", "w")"#,
             ),
             (
-                json!({"containers": [{"name": "a", "ports": [{"hostPort": 80}, {"hostPort": 0}]}, {"name": "b", "ports": [{"hostPort": 443}]}]}),
+                json!({
+                    "containers": [
+                        {"name": "a", "ports": [{"hostPort": 80}, {"hostPort": 0}]},
+                        {"name": "b", "ports": [{"hostPort": 443}]}
+                    ],
+                }),
                 r#"hostPort (containers "a", "b" use hostPorts 443, 80)"#,
             ),
             (
-                json!({"containers": [{"name": "a", "livenessProbe": {"httpGet": {"host": "db"}}, "readinessProbe": {"tcpSocket": {"host": "127.0.0.1"}}}]}),
+                json!({
+                    "containers": [{
+                        "name": "a",
+                        "livenessProbe": {"httpGet": {"host": "db"}},
+                        "readinessProbe": {"tcpSocket": {"host": "127.0.0.1"}},
+                    }],
+                }),
                 r#"probe or lifecycle host (container "a" uses probe or lifecycle hosts "127.0.0.1", "db")"#,
             ),
             (
                 one(json!({"capabilities": {"add": ["NET_ADMIN", "CHOWN"]}})),
                 r#"non-default capabilities (container "a" must not include "NET_ADMIN" in securityContext.capabilities.add)"#,
             ),
-            (one(json!({"procMount": "Unmasked"})), r#"procMount (container "a" must not set securityContext.procMount to "Unmasked")"#),
             (
-                json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}, "containers": []}),
+                one(json!({"procMount": "Unmasked"})),
+                r#"procMount (container "a" must not set securityContext.procMount to "Unmasked")"#,
+            ),
+            (
+                json!({
+                    "securityContext": {"seccompProfile": {"type": "Unconfined"}},
+                    "containers": [],
+                }),
                 r#"seccompProfile (pod must not set securityContext.seccompProfile.type to "Unconfined")"#,
             ),
-            (json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax"}]}, "containers": []}), "forbidden sysctls (kernel.msgmax)"),
-            (json!({"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_syncookies"}]}, "containers": []}), ""),
+            (
+                json!({
+                    "securityContext": {"sysctls": [{"name": "kernel.msgmax"}]},
+                    "containers": [],
+                }),
+                "forbidden sysctls (kernel.msgmax)",
+            ),
+            (
+                json!({
+                    "securityContext": {"sysctls": [{"name": "net.ipv4.tcp_syncookies"}]},
+                    "containers": [],
+                }),
+                "",
+            ),
             (
                 one(json!({"seLinuxOptions": {"user": "u", "type": "spc_t"}})),
                 r#"seLinuxOptions (container "a" set forbidden securityContext.seLinuxOptions: type "spc_t"; user may not be set)"#,
@@ -269,36 +349,63 @@ mod tests {
             r#"allowPrivilegeEscalation != false (container "nginx" must set securityContext.allowPrivilegeEscalation=false), unrestricted capabilities (container "nginx" must set securityContext.capabilities.drop=["ALL"]), runAsNonRoot != true (pod or container "nginx" must set securityContext.runAsNonRoot=true), seccompProfile (pod or container "nginx" must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost")"#
         );
         let hardened = json!({
-            "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
+            "securityContext": {
+                "runAsNonRoot": true,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
             "volumes": [{"name": "v", "emptyDir": {}}],
-            "containers": [{"name": "a", "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}}}]});
+            "containers": [{
+                "name": "a",
+                "securityContext": {
+                    "allowPrivilegeEscalation": false,
+                    "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
+                },
+            }],
+        });
         assert_eq!(evaluate(Level::Restricted, hardened.clone()), "");
         let mut root = hardened.clone();
         root["securityContext"]["runAsUser"] = json!(0);
         assert_eq!(evaluate(Level::Restricted, root), "runAsUser=0 (pod must not set runAsUser=0)");
         let mut host = hardened;
         host["volumes"][0] = json!({"name": "v", "hostPath": {"path": "/"}});
-        assert_eq!(evaluate(Level::Restricted, host), r#"restricted volume types (volume "v" uses restricted volume type "hostPath")"#);
+        assert_eq!(
+            evaluate(Level::Restricted, host),
+            r#"restricted volume types (volume "v" uses restricted volume type "hostPath")"#
+        );
     }
 
     #[test]
     fn reports_each_offender_once() {
-        let off = json!({"appArmorProfile": {"type": "Unconfined"}, "runAsNonRoot": false, "seccompProfile": {"type": "Unconfined"}});
+        let off = json!({
+            "appArmorProfile": {"type": "Unconfined"},
+            "runAsNonRoot": false,
+            "seccompProfile": {"type": "Unconfined"},
+        });
         let strict = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
-        let spec = json!({"securityContext": off, "containers": [{"name": "a", "securityContext": strict}]});
-        let expected = "forbidden AppArmor profile (pod must not set AppArmor profile type to \"Unconfined\"), \
-                        runAsNonRoot != true (pod must not set securityContext.runAsNonRoot=false), \
-                        seccompProfile (pod must not set securityContext.seccompProfile.type to \"Unconfined\")";
+        let spec = json!({
+            "securityContext": off,
+            "containers": [{"name": "a", "securityContext": strict}],
+        });
+        let expected = "forbidden AppArmor profile (pod must not set AppArmor profile type to \
+             \"Unconfined\"), runAsNonRoot != true (pod must not set \
+             securityContext.runAsNonRoot=false), seccompProfile (pod must not set \
+             securityContext.seccompProfile.type to \"Unconfined\")";
         assert_eq!(evaluate(Level::Restricted, spec.clone()), expected);
         let mut both = spec;
         both["containers"][0]["securityContext"]["runAsNonRoot"] = json!(false);
         let expected = r#"runAsNonRoot != true (pod and container "a" must not set securityContext.runAsNonRoot=false)"#;
-        assert!(evaluate(Level::Restricted, both.clone()).contains(expected), "{}", evaluate(Level::Restricted, both));
+        assert!(
+            evaluate(Level::Restricted, both.clone()).contains(expected),
+            "{}",
+            evaluate(Level::Restricted, both)
+        );
     }
 
     fn namespace(labels: &[(&str, &str)]) -> Value {
-        let labels: piecework_json::Map =
-            labels.iter().map(|(name, value)| (format!("pod-security.kubernetes.io/{name}"), json!(value))).collect();
+        let labels: piecework_json::Map = labels
+            .iter()
+            .map(|(name, value)| (format!("pod-security.kubernetes.io/{name}"), json!(value)))
+            .collect();
         json!({"metadata": {"name": "n", "labels": labels}})
     }
 
@@ -308,22 +415,51 @@ mod tests {
         type Row<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str, usize);
         let rows: [Row<'_>; 7] = [
             (&[], "privileged:latest", "privileged:latest", 0),
-            (&[("enforce", "baseline"), ("enforce-version", "v1.30")], "baseline:v1.30", "baseline:v1.30", 0),
-            (&[("enforce", "baseline"), ("enforce-version", "v1.30"), ("warn-version", "v1.31")], "baseline:v1.30", "baseline:v1.31", 0),
-            (&[("enforce", "restricted"), ("warn", "baseline")], "restricted:latest", "baseline:latest", 0),
+            (
+                &[("enforce", "baseline"), ("enforce-version", "v1.30")],
+                "baseline:v1.30",
+                "baseline:v1.30",
+                0,
+            ),
+            (
+                &[("enforce", "baseline"), ("enforce-version", "v1.30"), ("warn-version", "v1.31")],
+                "baseline:v1.30",
+                "baseline:v1.31",
+                0,
+            ),
+            (
+                &[("enforce", "restricted"), ("warn", "baseline")],
+                "restricted:latest",
+                "baseline:latest",
+                0,
+            ),
             (&[("enforce", "odd")], "restricted:latest", "privileged:latest", 1),
-            (&[("enforce", "baseline"), ("warn", "odd")], "baseline:latest", "privileged:latest", 1),
-            (&[("enforce-version", "1.30"), ("audit", "x"), ("audit-version", "v1.01")], "privileged:latest", "privileged:latest", 3),
+            (
+                &[("enforce", "baseline"), ("warn", "odd")],
+                "baseline:latest",
+                "privileged:latest",
+                1,
+            ),
+            (
+                &[("enforce-version", "1.30"), ("audit", "x"), ("audit-version", "v1.01")],
+                "privileged:latest",
+                "privileged:latest",
+                3,
+            ),
         ];
         for (labels, enforced, warned, errors) in rows {
             let namespace = namespace(labels);
             let policy_for = |mode| policy(&namespace, mode).to_string();
-            assert_eq!((policy_for(Mode::Enforce).as_str(), policy_for(Mode::Warn).as_str()), (enforced, warned), "{labels:?}");
+            assert_eq!(
+                (policy_for(Mode::Enforce).as_str(), policy_for(Mode::Warn).as_str()),
+                (enforced, warned),
+                "{labels:?}"
+            );
             assert_eq!(label_errors(&namespace).len(), errors, "{labels:?}");
         }
         let error = label_errors(&namespace(&[("enforce", "odd")])).remove(0).to_string();
-        let expected =
-            "metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"odd\": must be one of privileged, baseline, restricted";
+        let expected = "metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \
+             \"odd\": must be one of privileged, baseline, restricted";
         assert_eq!(error, expected);
     }
 
@@ -340,7 +476,8 @@ mod tests {
         ];
         let policy = policy(&namespace(&[("enforce", "baseline")]), Mode::Enforce);
         let expected = [
-            "existing pods in namespace \"n\" violate the new PodSecurity enforce level \"baseline:latest\"",
+            "existing pods in namespace \"n\" violate the new PodSecurity enforce level \
+             \"baseline:latest\"",
             "a (and 2 other pods): host namespaces",
             "d: privileged",
         ];

@@ -2,24 +2,49 @@
 //!
 //! Violations are ordered by check name and do not repeat those of `baseline`.
 
-use super::{
-    Violation, matching_containers,
-    baseline::{forbidden_capabilities, forbidden_capabilities_message},
-    containers, format_names, format_offenders, violation,
-};
 use piecework_json::Value;
 
-const VOLUMES: &[&str] =
-    &["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "persistentVolumeClaim", "projected", "secret"];
+use super::{
+    Violation,
+    baseline::{forbidden_capabilities, forbidden_capabilities_message},
+    containers, format_names, format_offenders, matching_containers, violation,
+};
+
+const VOLUMES: &[&str] = &[
+    "configMap",
+    "csi",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "image",
+    "persistentVolumeClaim",
+    "projected",
+    "secret",
+];
 
 pub(super) fn violations(spec: &Value) -> Vec<Violation> {
-    [check_privilege_escalation(spec), check_capabilities(spec), check_volumes(spec), check_run_as_non_root(spec), check_run_as_user(spec), check_seccomp(spec)].into_iter().flatten().collect()
+    [
+        check_privilege_escalation(spec),
+        check_capabilities(spec),
+        check_volumes(spec),
+        check_run_as_non_root(spec),
+        check_run_as_user(spec),
+        check_seccomp(spec),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn check_privilege_escalation(spec: &Value) -> Option<Violation> {
-    let names = matching_containers(spec, |container| container["securityContext"]["allowPrivilegeEscalation"] != false);
+    let names = matching_containers(spec, |container| {
+        container["securityContext"]["allowPrivilegeEscalation"] != false
+    });
     (!names.is_empty()).then(|| {
-        let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", format_names("container", &names));
+        let detail = format!(
+            "{} must set securityContext.allowPrivilegeEscalation=false",
+            format_names("container", &names)
+        );
         violation("allowPrivilegeEscalation != false", detail)
     })
 }
@@ -33,7 +58,10 @@ fn check_capabilities(spec: &Value) -> Option<Violation> {
     let (adding, capabilities) = forbidden_capabilities(spec, &["NET_BIND_SERVICE"]);
     let mut details = Vec::new();
     if !missing_drop.is_empty() {
-        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", format_names("container", &missing_drop)));
+        details.push(format!(
+            "{} must set securityContext.capabilities.drop=[\"ALL\"]",
+            format_names("container", &missing_drop)
+        ));
     }
     if !adding.is_empty() {
         details.push(forbidden_capabilities_message(&adding, &capabilities));
@@ -44,7 +72,11 @@ fn check_capabilities(spec: &Value) -> Option<Violation> {
 fn check_volumes(spec: &Value) -> Option<Violation> {
     let mut restricted: Vec<(&str, &str)> = Vec::new();
     for volume in spec["volumes"].as_array().into_iter().flatten() {
-        let kinds = volume.as_object().into_iter().flatten().filter(|(field, source)| *field != "name" && !source.is_null());
+        let kinds = volume
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(field, source)| *field != "name" && !source.is_null());
         for (field, _) in kinds.filter(|(field, _)| !VOLUMES.contains(&field.as_str())) {
             restricted.push((volume["name"].as_str().unwrap_or_default(), field));
         }
@@ -60,19 +92,33 @@ fn check_volumes(spec: &Value) -> Option<Violation> {
     let plural = if kinds.len() == 1 { "" } else { "s" };
     Some(violation(
         "restricted volume types",
-        format!("{} {verb} restricted volume type{plural} {}", format_names("volume", &names), kinds.join(", ")),
+        format!(
+            "{} {verb} restricted volume type{plural} {}",
+            format_names("volume", &names),
+            kinds.join(", ")
+        ),
     ))
 }
 
 fn check_run_as_non_root(spec: &Value) -> Option<Violation> {
     let run_as_non_root = |context: &Value| context["runAsNonRoot"].as_bool();
     let pod = run_as_non_root(&spec["securityContext"]);
-    let offenders = format_offenders(pod == Some(false), &matching_containers(spec, |container| run_as_non_root(&container["securityContext"]) == Some(false)));
-    let unset = matching_containers(spec, |container| run_as_non_root(&container["securityContext"]).is_none());
+    let offenders = format_offenders(
+        pod == Some(false),
+        &matching_containers(spec, |container| {
+            run_as_non_root(&container["securityContext"]) == Some(false)
+        }),
+    );
+    let unset = matching_containers(spec, |container| {
+        run_as_non_root(&container["securityContext"]).is_none()
+    });
     let detail = if !offenders.is_empty() {
         format!("{} must not set securityContext.runAsNonRoot=false", offenders.join(" and "))
     } else if pod.is_none() && !unset.is_empty() {
-        format!("pod or {} must set securityContext.runAsNonRoot=true", format_names("container", &unset))
+        format!(
+            "pod or {} must set securityContext.runAsNonRoot=true",
+            format_names("container", &unset)
+        )
     } else {
         return None;
     };
@@ -81,25 +127,48 @@ fn check_run_as_non_root(spec: &Value) -> Option<Violation> {
 
 fn check_run_as_user(spec: &Value) -> Option<Violation> {
     let root = |context: &Value| context["runAsUser"] == 0;
-    let offenders = format_offenders(root(&spec["securityContext"]), &matching_containers(spec, |container| root(&container["securityContext"])));
-    (!offenders.is_empty()).then(|| violation("runAsUser=0", format!("{} must not set runAsUser=0", offenders.join(" and "))))
+    let offenders = format_offenders(
+        root(&spec["securityContext"]),
+        &matching_containers(spec, |container| root(&container["securityContext"])),
+    );
+    (!offenders.is_empty()).then(|| {
+        violation("runAsUser=0", format!("{} must not set runAsUser=0", offenders.join(" and ")))
+    })
 }
 
 fn check_seccomp(spec: &Value) -> Option<Violation> {
-    let profile_type = |context: &Value| context["seccompProfile"]["type"].as_str().map(str::to_owned);
-    let forbidden = |context: &Value| profile_type(context).filter(|kind| !matches!(kind.as_str(), "RuntimeDefault" | "Localhost"));
+    let profile_type =
+        |context: &Value| context["seccompProfile"]["type"].as_str().map(str::to_owned);
+    let forbidden = |context: &Value| {
+        profile_type(context)
+            .filter(|kind| !matches!(kind.as_str(), "RuntimeDefault" | "Localhost"))
+    };
     let pod = forbidden(&spec["securityContext"]);
-    let offenders = format_offenders(pod.is_some(), &matching_containers(spec, |container| forbidden(&container["securityContext"]).is_some()));
-    let unset = matching_containers(spec, |container| profile_type(&container["securityContext"]).is_none());
+    let offenders = format_offenders(
+        pod.is_some(),
+        &matching_containers(spec, |container| forbidden(&container["securityContext"]).is_some()),
+    );
+    let unset = matching_containers(spec, |container| {
+        profile_type(&container["securityContext"]).is_none()
+    });
     let detail = if !offenders.is_empty() {
-        let container_types = containers(spec).filter_map(|(_, container)| forbidden(&container["securityContext"]));
-        let mut kinds: Vec<String> = container_types.chain(pod).map(|kind| format!("{kind:?}")).collect();
+        let container_types =
+            containers(spec).filter_map(|(_, container)| forbidden(&container["securityContext"]));
+        let mut kinds: Vec<String> =
+            container_types.chain(pod).map(|kind| format!("{kind:?}")).collect();
         kinds.sort();
         kinds.dedup();
-        format!("{} must not set securityContext.seccompProfile.type to {}", offenders.join(" and "), kinds.join(", "))
+        format!(
+            "{} must not set securityContext.seccompProfile.type to {}",
+            offenders.join(" and "),
+            kinds.join(", ")
+        )
     } else if profile_type(&spec["securityContext"]).is_none() && !unset.is_empty() {
         let offenders = format_names("container", &unset);
-        format!("pod or {offenders} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"")
+        format!(
+            "pod or {offenders} must set securityContext.seccompProfile.type to \
+             \"RuntimeDefault\" or \"Localhost\""
+        )
     } else {
         return None;
     };

@@ -3,6 +3,11 @@
 //! Each write updates `status.used` by the difference between the old and new object. For a quota
 //! without recorded usage, the caller first sums `usage` over existing objects.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use piecework_json::{Map, Value, json};
+
 use super::pod_resources::{self, Amounts};
 use crate::{
     kind::{Kind, QuotaEvaluator},
@@ -10,14 +15,19 @@ use crate::{
     quality_of_service::QualityOfService,
     quantity::{self, Quantity},
 };
-use jiff::{SignedDuration, Timestamp};
-use piecework_json::{Map, Value, json};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Core resources that a quota may name without the `count/` prefix.
-const UNPREFIXED_COUNTS: &[&str] = &["configmaps", "persistentvolumeclaims", "replicationcontrollers", "resourcequotas", "secrets", "services"];
+const UNPREFIXED_COUNTS: &[&str] = &[
+    "configmaps",
+    "persistentvolumeclaims",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+    "services",
+];
 /// Resources that every container must specify when a quota limits them.
-const REQUIRED: &[&str] = &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+const REQUIRED: &[&str] =
+    &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 /// Quota annotation with the comma-separated UIDs of Pods that still exist but whose usage has been
 /// released.
 pub const RELEASED_PODS_ANNOTATION: &str = "piecework.dev/written-off";
@@ -26,11 +36,16 @@ pub const MAX_RELEASED_PODS: usize = 4000;
 
 pub(crate) const CLAIM: QuotaEvaluator = QuotaEvaluator {
     add_usage: add_claim_usage,
-    is_measured: |name| name == "requests.storage" || name.contains(".storageclass.storage.k8s.io/"),
+    is_measured: |name| {
+        name == "requests.storage" || name.contains(".storageclass.storage.k8s.io/")
+    },
     has_pod_scopes: false,
 };
-pub(crate) const SERVICE: QuotaEvaluator =
-    QuotaEvaluator { add_usage: add_service_usage, is_measured: |name| name.starts_with("services."), has_pod_scopes: false };
+pub(crate) const SERVICE: QuotaEvaluator = QuotaEvaluator {
+    add_usage: add_service_usage,
+    is_measured: |name| name.starts_with("services."),
+    has_pod_scopes: false,
+};
 pub(crate) const POD: QuotaEvaluator = QuotaEvaluator {
     add_usage: add_pod_usage,
     is_measured: |name| !name.starts_with("count/") && !UNPREFIXED_COUNTS.contains(&name),
@@ -69,7 +84,9 @@ fn add_pod_usage(pod: &Value, used: &mut Amounts) {
     }
     used.insert("pods".to_owned(), one());
     for (name, amount) in pod_resources::effective(&pod["spec"], "requests") {
-        if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-") {
+        if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage")
+            || name.starts_with("hugepages-")
+        {
             used.insert(name.clone(), amount);
         }
         used.insert(format!("requests.{name}"), amount);
@@ -84,18 +101,26 @@ fn add_service_usage(service: &Value, used: &mut Amounts) {
     let ports = spec["ports"].as_array().into_iter().flatten();
     let node_ports = match spec["type"].as_str() {
         // Explicitly requested node ports are still allocated.
-        Some("LoadBalancer") if spec["allocateLoadBalancerNodePorts"] == false => ports.filter_map(crate::node_port::number).count(),
+        Some("LoadBalancer") if spec["allocateLoadBalancerNodePorts"] == false => {
+            ports.filter_map(crate::node_port::number).count()
+        }
         Some("NodePort" | "LoadBalancer") => ports.count(),
         _ => return,
     };
-    used.insert("services.nodeports".to_owned(), Quantity::from_value(i64::try_from(node_ports).unwrap_or(i64::MAX)));
+    used.insert(
+        "services.nodeports".to_owned(),
+        Quantity::from_value(i64::try_from(node_ports).unwrap_or(i64::MAX)),
+    );
     if spec["type"] == "LoadBalancer" {
         used.insert("services.loadbalancers".to_owned(), one());
     }
 }
 
 fn add_claim_usage(claim: &Value, used: &mut Amounts) {
-    let storage = pod_resources::amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied().unwrap_or_default();
+    let storage = pod_resources::amounts(&claim["spec"]["resources"]["requests"])
+        .get("storage")
+        .copied()
+        .unwrap_or_default();
     // Round to whole bytes, because a fractional amount would make the quota invalid.
     let storage = Quantity::from_value(storage.value());
     used.insert("requests.storage".to_owned(), storage);
@@ -108,13 +133,24 @@ fn add_claim_usage(claim: &Value, used: &mut Amounts) {
 /// Returns true if the quota applies to the object. An unscoped quota matches any object; a scoped
 /// one only Pods that match every scope.
 pub fn matches_scopes(quota: &Value, kind: &Kind, object: &Value) -> bool {
-    let scopes =
-        quota["spec"]["scopes"].as_array().into_iter().flatten().map(|scope| (scope.as_str().unwrap_or_default(), "Exists", &Value::Null));
-    let selected = quota["spec"]["scopeSelector"]["matchExpressions"].as_array().into_iter().flatten();
-    let selected = selected
-        .map(|term| (term["scopeName"].as_str().unwrap_or_default(), term["operator"].as_str().unwrap_or_default(), &term["values"]));
+    let scopes = quota["spec"]["scopes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|scope| (scope.as_str().unwrap_or_default(), "Exists", &Value::Null));
+    let selected =
+        quota["spec"]["scopeSelector"]["matchExpressions"].as_array().into_iter().flatten();
+    let selected = selected.map(|term| {
+        (
+            term["scopeName"].as_str().unwrap_or_default(),
+            term["operator"].as_str().unwrap_or_default(),
+            &term["values"],
+        )
+    });
     let is_pod = kind.strategy.quota.has_pod_scopes;
-    scopes.chain(selected).all(|(scope, operator, values)| is_pod && in_scope(&object["spec"], scope, operator, values))
+    scopes.chain(selected).all(|(scope, operator, values)| {
+        is_pod && in_scope(&object["spec"], scope, operator, values)
+    })
 }
 
 fn in_scope(spec: &Value, scope: &str, operator: &str, values: &Value) -> bool {
@@ -126,7 +162,9 @@ fn in_scope(spec: &Value, scope: &str, operator: &str, values: &Value) -> bool {
         "CrossNamespacePodAffinity" => crosses_namespaces(spec),
         "PriorityClass" => {
             let class = spec["priorityClassName"].as_str().filter(|class| !class.is_empty());
-            let listed = class.is_some_and(|class| values.as_array().is_some_and(|values| values.iter().any(|value| value == class)));
+            let listed = class.is_some_and(|class| {
+                values.as_array().is_some_and(|values| values.iter().any(|value| value == class))
+            });
             return match operator {
                 "In" => listed,
                 "NotIn" => !listed,
@@ -141,20 +179,26 @@ fn in_scope(spec: &Value, scope: &str, operator: &str, values: &Value) -> bool {
 
 fn crosses_namespaces(spec: &Value) -> bool {
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
-        let terms = |list: &str| spec["affinity"][kind][list].as_array().cloned().unwrap_or_default();
+        let terms =
+            |list: &str| spec["affinity"][kind][list].as_array().cloned().unwrap_or_default();
         let required = terms("requiredDuringSchedulingIgnoredDuringExecution");
-        let preferred = terms("preferredDuringSchedulingIgnoredDuringExecution").into_iter().map(|term| term["podAffinityTerm"].clone());
-        required
+        let preferred = terms("preferredDuringSchedulingIgnoredDuringExecution")
             .into_iter()
-            .chain(preferred)
-            .any(|term| !term["namespaceSelector"].is_null() || term["namespaces"].as_array().is_some_and(|list| !list.is_empty()))
+            .map(|term| term["podAffinityTerm"].clone());
+        required.into_iter().chain(preferred).any(|term| {
+            !term["namespaceSelector"].is_null()
+                || term["namespaces"].as_array().is_some_and(|list| !list.is_empty())
+        })
     })
 }
 
 /// Returns true if objects of this kind can count toward the quota.
 pub fn may_count(quota: &Value, kind: &Kind) -> bool {
     let counted = usage(kind, &Value::Null);
-    kind.namespaced() && hard(quota).keys().any(|name| counted.contains_key(name) || (kind.strategy.quota.is_measured)(name))
+    kind.namespaced()
+        && hard(quota)
+            .keys()
+            .any(|name| counted.contains_key(name) || (kind.strategy.quota.is_measured)(name))
 }
 
 /// Returns true if terminal Pods count toward the quota.
@@ -176,11 +220,16 @@ pub fn has_recorded_usage(quota: &Value) -> bool {
 /// Returns the object's usage of the resources the quota limits. The result is empty if the object
 /// is out of scope.
 pub fn charged_usage(quota: &Value, kind: &Kind, object: Option<&Value>) -> Amounts {
-    let Some(object) = object.filter(|object| matches_scopes(quota, kind, object)) else { return Amounts::new() };
+    let Some(object) = object.filter(|object| matches_scopes(quota, kind, object)) else {
+        return Amounts::new();
+    };
     let hard = hard(quota);
     // Like a terminal Pod, a released Pod still counts toward `count/pods`.
     let released = is_released(quota, object);
-    usage(kind, object).into_iter().filter(|(name, _)| hard.contains_key(name) && (!released || name == "count/pods")).collect()
+    usage(kind, object)
+        .into_iter()
+        .filter(|(name, _)| hard.contains_key(name) && (!released || name == "count/pods"))
+        .collect()
 }
 
 /// Marks Pods whose deletion is overdue by more than their grace period as no longer counted.
@@ -189,24 +238,33 @@ pub fn charged_usage(quota: &Value, kind: &Kind, object: Option<&Value>) -> Amou
 /// quota. Recording their UIDs in an annotation prevents releasing their usage a second time when
 /// they are removed.
 pub fn release_overdue_pods(quota: &mut Value, pods: &[Value], now: Timestamp) {
-    let overdue = pods.iter().filter(|pod| !crate::pod::is_terminal_json(pod) && is_overdue(pod, now)).map(meta::uid);
+    let overdue = pods
+        .iter()
+        .filter(|pod| !crate::pod::is_terminal_json(pod) && is_overdue(pod, now))
+        .map(meta::uid);
     let uids: Vec<&str> = overdue.take(MAX_RELEASED_PODS).collect();
     if !uids.is_empty() {
         quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION] = json!(uids.join(","));
-    } else if let Some(annotations) = quota.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+    } else if let Some(annotations) =
+        quota.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut)
+    {
         annotations.remove(RELEASED_PODS_ANNOTATION);
     }
 }
 
 fn is_overdue(pod: &Value, now: Timestamp) -> bool {
     let metadata = &pod["metadata"];
-    let end: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
-    let grace = SignedDuration::from_secs(metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0));
+    let end: Option<Timestamp> =
+        metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
+    let grace =
+        SignedDuration::from_secs(metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0));
     end.is_some_and(|end| now.duration_since(end) > grace)
 }
 
 fn is_released(quota: &Value, object: &Value) -> bool {
-    let uids = quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION].as_str().filter(|uids| !uids.is_empty());
+    let uids = quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION]
+        .as_str()
+        .filter(|uids| !uids.is_empty());
     uids.is_some_and(|uids| uids.split(',').any(|uid| uid == meta::uid(object)))
 }
 
@@ -226,7 +284,12 @@ pub fn status(quota: &Value, used: &Amounts) -> Value {
 /// # Errors
 ///
 /// Returns [`QuotaError::Exceeded`] if an increase would exceed a hard limit.
-pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Value>) -> Result<Option<Amounts>, QuotaError> {
+pub fn charge(
+    quota: &Value,
+    kind: &Kind,
+    old: Option<&Value>,
+    new: Option<&Value>,
+) -> Result<Option<Amounts>, QuotaError> {
     let (before, after) = (charged_usage(quota, kind, old), charged_usage(quota, kind, new));
     let mut used = pod_resources::amounts(&quota["status"]["used"]);
     let hard = hard(quota);
@@ -247,10 +310,20 @@ pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Valu
     }
     if !exceeded.is_empty() {
         let list = |column: fn(&(&str, Quantity, Quantity, Quantity)) -> Quantity| {
-            exceeded.iter().map(|row| format!("{}={}", row.0, format_amount(row.0, column(row)))).collect::<Vec<_>>().join(",")
+            exceeded
+                .iter()
+                .map(|row| format!("{}={}", row.0, format_amount(row.0, column(row))))
+                .collect::<Vec<_>>()
+                .join(",")
         };
-        let (requested, in_use, limited) = (list(|row| row.1), list(|row| row.2), list(|row| row.3));
-        return Err(QuotaError::Exceeded { quota: meta::name(quota).to_owned(), requested, used: in_use, limited });
+        let (requested, in_use, limited) =
+            (list(|row| row.1), list(|row| row.2), list(|row| row.3));
+        return Err(QuotaError::Exceeded {
+            quota: meta::name(quota).to_owned(),
+            requested,
+            used: in_use,
+            limited,
+        });
     }
     Ok(changed.then_some(used))
 }
@@ -276,7 +349,10 @@ pub fn check_required_resources(quota: &Value, kind: &Kind, pod: &Value) -> Resu
         for field in ["containers", "initContainers"] {
             for container in spec[field].as_array().into_iter().flatten() {
                 if container["resources"][list][resource].is_null() {
-                    missing.entry(name).or_default().insert(container["name"].as_str().unwrap_or_default());
+                    missing
+                        .entry(name)
+                        .or_default()
+                        .insert(container["name"].as_str().unwrap_or_default());
                 }
             }
         }
@@ -284,8 +360,12 @@ pub fn check_required_resources(quota: &Value, kind: &Kind, pod: &Value) -> Resu
     if missing.is_empty() {
         return Ok(());
     }
-    let join_names = |containers: &BTreeSet<&str>| containers.iter().copied().collect::<Vec<_>>().join(",");
-    let list: Vec<String> = missing.iter().map(|(name, containers)| format!("{name} for: {}", join_names(containers))).collect();
+    let join_names =
+        |containers: &BTreeSet<&str>| containers.iter().copied().collect::<Vec<_>>().join(",");
+    let list: Vec<String> = missing
+        .iter()
+        .map(|(name, containers)| format!("{name} for: {}", join_names(containers)))
+        .collect();
     Err(QuotaError::MissingResources { quota: meta::name(quota).to_owned(), missing: list })
 }
 
@@ -293,11 +373,14 @@ pub fn check_required_resources(quota: &Value, kind: &Kind, pod: &Value) -> Resu
 /// quota was deleted).
 pub fn has_more_capacity(before: &Value, after: Option<&Value>) -> bool {
     let Some(after) = after else { return true };
-    if before["spec"]["scopes"] != after["spec"]["scopes"] || before["spec"]["scopeSelector"] != after["spec"]["scopeSelector"] {
+    if before["spec"]["scopes"] != after["spec"]["scopes"]
+        || before["spec"]["scopeSelector"] != after["spec"]["scopeSelector"]
+    {
         return true;
     }
     let remaining = |quota: &Value, name: &str| {
-        let used = pod_resources::amounts(&quota["status"]["used"]).get(name).copied().unwrap_or_default();
+        let used =
+            pod_resources::amounts(&quota["status"]["used"]).get(name).copied().unwrap_or_default();
         hard(quota).get(name).map(|hard| hard.nano - used.nano)
     };
     hard(before).keys().any(|name| match (remaining(before, name), remaining(after, name)) {
@@ -313,12 +396,14 @@ pub fn has_more_capacity(before: &Value, after: Option<&Value>) -> bool {
 /// longer than the decimal form. Everything else is decimal.
 pub(crate) fn format_amount(name: &str, amount: Quantity) -> String {
     let decimal = amount.to_string();
-    let bytes = ["memory", "storage", "hugepages-"].iter().any(|part| name.contains(part)) && !name.contains("claims");
+    let bytes = ["memory", "storage", "hugepages-"].iter().any(|part| name.contains(part))
+        && !name.contains("claims");
     let value = amount.value();
     if !bytes || !amount.is_integer() || value == 0 || value % 1024 != 0 {
         return decimal;
     }
-    let binary = quantity::canonical(&format!("{}Ki", value / 1024)).unwrap_or_else(|_| decimal.clone());
+    let binary =
+        quantity::canonical(&format!("{}Ki", value / 1024)).unwrap_or_else(|_| decimal.clone());
     let digits = |text: &str| text.bytes().filter(u8::is_ascii_digit).count();
     if digits(&binary) <= digits(&decimal) { binary } else { decimal }
 }

@@ -7,9 +7,9 @@ mod ports;
 pub(super) mod security;
 
 pub(crate) use core_kinds::{check_claim, check_secret, check_service};
+use piecework_json::Value;
 
 use crate::{cron, meta, names};
-use piecework_json::Value;
 
 /// Above both limits an Indexed Job's progress may not fit its status (spec/jobs.md 2.3).
 pub const TRACKABLE_COMPLETIONS: i64 = 100_000;
@@ -21,8 +21,9 @@ pub fn duplicate_owners(uids: &[String]) -> Option<String> {
     let list = uids.join(", ");
     (!uids.is_empty()).then(|| {
         format!(
-            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such requests as \
-             early as 1.24; please fix your requests; duplicate UID(s) observed: {list}"
+            ".metadata.ownerReferences contains duplicate entries; \
+             API server dedups owner references in 1.20+, and may reject such requests as early \
+             as 1.24; please fix your requests; duplicate UID(s) observed: {list}"
         )
     })
 }
@@ -34,7 +35,10 @@ pub fn check_job(job: &Value) -> Vec<String> {
 
 /// Returns the warnings for a new CronJob.
 pub fn check_cron_job(cron_job: &Value) -> Vec<String> {
-    check_name(cron_job).into_iter().chain(check_job_spec(&cron_job["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")).collect()
+    check_name(cron_job)
+        .into_iter()
+        .chain(check_job_spec(&cron_job["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec"))
+        .collect()
 }
 
 pub(crate) fn check_job_update(job: &Value, generation_changed: bool) -> Vec<String> {
@@ -43,7 +47,8 @@ pub(crate) fn check_job_update(job: &Value, generation_changed: bool) -> Vec<Str
 
 pub(crate) fn check_cron_job_update(cron_job: &Value, generation_changed: bool) -> Vec<String> {
     let spec = &cron_job["spec"]["jobTemplate"]["spec"];
-    let mut warnings = if generation_changed { check_job_spec(spec, "spec.jobTemplate.spec") } else { vec![] };
+    let mut warnings =
+        if generation_changed { check_job_spec(spec, "spec.jobTemplate.spec") } else { vec![] };
     warnings.extend(check_schedule_zone(cron_job));
     warnings
 }
@@ -72,7 +77,8 @@ fn check_name(object: &Value) -> Option<String> {
     (!errors.is_empty()).then(|| {
         let detail = errors.join(" ");
         format!(
-            "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is recommended: [{detail}]"
+            "metadata.name: this is used in Pod names and hostnames, which can result in \
+             surprising behavior; a DNS label is recommended: [{detail}]"
         )
     })
 }
@@ -80,12 +86,17 @@ fn check_name(object: &Value) -> Option<String> {
 /// Returns the warnings for the Job spec at `path`, including its Pod template.
 pub fn check_job_spec(spec: &Value, path: &str) -> Vec<String> {
     let above = |field: &str, limit: i64| spec[field].as_i64().is_some_and(|n| n > limit);
-    let exceeds_limits = above("completions", TRACKABLE_COMPLETIONS) && above("parallelism", TRACKABLE_PARALLELISM);
+    let exceeds_limits =
+        above("completions", TRACKABLE_COMPLETIONS) && above("parallelism", TRACKABLE_PARALLELISM);
     let untrackable = (exceeds_limits && spec["completionMode"] == "Indexed").then(|| {
         format!(
-            "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, \
-             Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
+            "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a \
+             parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes \
+             when a big number of indexes fail"
         )
     });
-    untrackable.into_iter().chain(pod::check_template(&spec["template"], &format!("{path}.template."))).collect()
+    untrackable
+        .into_iter()
+        .chain(pod::check_template(&spec["template"], &format!("{path}.template.")))
+        .collect()
 }

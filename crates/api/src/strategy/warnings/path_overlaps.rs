@@ -25,7 +25,10 @@ impl<'a> File<'a> {
 
     fn describe(&self) -> String {
         let path = abbreviate(self.path);
-        self.from.map_or_else(|| format!("{path:?}"), |from| format!("{path:?} ({})", format_origin(from)))
+        self.from.map_or_else(
+            || format!("{path:?}"),
+            |from| format!("{path:?} ({})", format_origin(from)),
+        )
     }
 }
 
@@ -42,20 +45,30 @@ fn named_origin<'a>(kind: &'static str, source: &'a Value, field: &str) -> Origi
 }
 
 fn projected_files(source: &Value) -> Vec<File<'_>> {
-    let (config, secret, token) = (&source["configMap"], &source["secret"], &source["serviceAccountToken"]);
+    let (config, secret, token) =
+        (&source["configMap"], &source["secret"], &source["serviceAccountToken"]);
     let mut files = items(config, Some(named_origin("ConfigMap", config, "name")));
     files.extend(items(secret, Some(named_origin("Secret", secret, "name"))));
     files.extend(items(&source["downwardAPI"], Some(("DownwardAPI", None))));
-    files.extend(token["path"].is_string().then(|| File::new(token, Some(("ServiceAccountToken", None)))));
+    files.extend(
+        token["path"].is_string().then(|| File::new(token, Some(("ServiceAccountToken", None)))),
+    );
     files
 }
 
 /// Describes each pair of files whose paths are equal or nested.
 fn find_overlaps(files: &[File]) -> Vec<String> {
-    let is_within = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let is_within = |inner: &str, outer: &str| {
+        inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
     let mut warnings = vec![];
-    for (index, file) in files.iter().enumerate().take(MAX_COMPARED_FILES).filter(|(_, file)| !file.path.is_empty()) {
-        let overlap = |other: &&File| !other.path.is_empty() && (is_within(other.path, file.path) || is_within(file.path, other.path));
+    for (index, file) in
+        files.iter().enumerate().take(MAX_COMPARED_FILES).filter(|(_, file)| !file.path.is_empty())
+    {
+        let overlap = |other: &&File| {
+            !other.path.is_empty()
+                && (is_within(other.path, file.path) || is_within(file.path, other.path))
+        };
         for other in files[..index].iter().filter(overlap) {
             warnings.push(format!("{} with {}", file.describe(), other.describe()));
         }
@@ -73,16 +86,25 @@ pub fn check_volumes(spec: &Value) -> Vec<String> {
         let name = abbreviate(volume["name"].as_str().unwrap_or_default());
         let (config, secret) = (&volume["configMap"], &volume["secret"]);
         let sources = volume["projected"]["sources"].as_array();
-        if sources.into_iter().flatten().any(|source| source.as_object().is_some_and(|kinds| kinds.is_empty())) {
+        if sources
+            .into_iter()
+            .flatten()
+            .any(|source| source.as_object().is_some_and(|kinds| kinds.is_empty()))
+        {
             warnings.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
         for (origin, files) in [
             (named_origin("ConfigMap", config, "name"), items(config, None)),
             (named_origin("Secret", secret, "secretName"), items(secret, None)),
             (("DownwardAPI", None), items(&volume["downwardAPI"], None)),
-            (("Projected", None), sources.into_iter().flatten().flat_map(projected_files).collect()),
+            (
+                ("Projected", None),
+                sources.into_iter().flatten().flat_map(projected_files).collect(),
+            ),
         ] {
-            let to_warning = |pair| format!("volume {name:?} ({}): overlapping paths: {pair}", format_origin(origin));
+            let to_warning = |pair| {
+                format!("volume {name:?} ({}): overlapping paths: {pair}", format_origin(origin))
+            };
             warnings.extend(find_overlaps(&files).into_iter().map(to_warning));
         }
     }

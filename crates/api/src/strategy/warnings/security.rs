@@ -1,8 +1,9 @@
 //! Warnings for security settings that are accepted, as on Kubernetes, but may have no effect.
 
+use piecework_json::Value;
+
 use super::pod::{containers, list, text};
 use crate::pod::APP_ARMOR_ANNOTATION_PREFIX;
-use piecework_json::Value;
 
 /// `ALL` and the names in capabilities(7), without `CAP_`.
 const CAPABILITIES: &str = "\
@@ -16,25 +17,44 @@ const CAPABILITIES: &str = "\
 pub(crate) fn collect(template: &Value, prefix: &str) -> Vec<String> {
     let (spec, path) = (&template["spec"], format!("{prefix}spec"));
     let all = containers(spec, &path);
-    let contexts: Vec<&Value> = all.iter().map(|(container, _)| *container).chain([spec]).map(|owner| &owner["securityContext"]).collect();
+    let contexts: Vec<&Value> = all
+        .iter()
+        .map(|(container, _)| *container)
+        .chain([spec])
+        .map(|owner| &owner["securityContext"])
+        .collect();
     let is_annotated = all.iter().any(|(container, _)| {
         let key = format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", text(container, "name"));
         text(&template["metadata"]["annotations"], &key) == "runtime/default"
     });
     let mut warnings = vec![];
-    if is_annotated || contexts.iter().any(|context| context["appArmorProfile"]["type"] == "RuntimeDefault") {
-        warnings.push(format!("{path}: appArmorProfile RuntimeDefault takes effect only where piecework uses a CRI runtime"));
+    if is_annotated
+        || contexts.iter().any(|context| context["appArmorProfile"]["type"] == "RuntimeDefault")
+    {
+        warnings.push(format!(
+            "{path}: appArmorProfile RuntimeDefault takes effect only where \
+             piecework uses a CRI runtime"
+        ));
     }
-    if contexts.iter().any(|context| context["seLinuxOptions"].as_object().is_some_and(|options| !options.is_empty())) {
-        warnings.push(format!("{path}: seLinuxOptions has no effect: piecework does not set SELinux labels"));
+    if contexts.iter().any(|context| {
+        context["seLinuxOptions"].as_object().is_some_and(|options| !options.is_empty())
+    }) {
+        warnings.push(format!(
+            "{path}: seLinuxOptions has no effect: piecework does not set SELinux labels"
+        ));
     }
     for (container, path) in &all {
         for field in ["add", "drop"] {
             // Only the first of each list, and shortened, to bound the size of the headers.
-            let mut names = list(&container["securityContext"]["capabilities"], field).iter().filter_map(Value::as_str);
+            let mut names = list(&container["securityContext"]["capabilities"], field)
+                .iter()
+                .filter_map(Value::as_str);
             if let Some(name) = names.find(|name| !is_capability(name)) {
                 let name: String = name.chars().take(64).collect();
-                warnings.push(format!("{path}.securityContext.capabilities.{field}: piecework ignores the unknown capability {name:?}"));
+                warnings.push(format!(
+                    "{path}.securityContext.capabilities.{field}: piecework \
+                     ignores the unknown capability {name:?}"
+                ));
             }
         }
     }
@@ -48,25 +68,41 @@ fn is_capability(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn warns_about_unknown_capability() {
-        let container = json!({"securityContext": {"capabilities": {"add": ["cap_kill", "ALL"], "drop": ["CHOWN", "NETRAW"]}}});
+        let container = json!({
+            "securityContext": {
+                "capabilities": {"add": ["cap_kill", "ALL"], "drop": ["CHOWN", "NETRAW"]},
+            },
+        });
         assert_eq!(
             collect(&json!({"spec": {"containers": [container]}}), ""),
-            ["spec.containers[0].securityContext.capabilities.drop: piecework ignores the unknown capability \"NETRAW\""]
+            ["spec.containers[0].securityContext.capabilities.drop: piecework ignores the \
+                 unknown capability \"NETRAW\""]
         );
     }
 
     #[test]
     fn annotations_and_ephemeral_containers_are_covered() {
         let pod = json!({
-            "metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": "runtime/default"}},
-            "spec": {"containers": [{"name": "c"}], "ephemeralContainers": [{"securityContext": {"seLinuxOptions": {"level": "s0"}}}]}
+            "metadata": {
+                "annotations": {
+                    "container.apparmor.security.beta.kubernetes.io/c": "runtime/default",
+                },
+            },
+            "spec": {
+                "containers": [{"name": "c"}],
+                "ephemeralContainers": [{"securityContext": {"seLinuxOptions": {"level": "s0"}}}],
+            },
         });
         let warnings = collect(&pod, "").join("; ");
-        assert!(warnings.contains("appArmorProfile") && warnings.contains("seLinuxOptions"), "{warnings}");
+        assert!(
+            warnings.contains("appArmorProfile") && warnings.contains("seLinuxOptions"),
+            "{warnings}"
+        );
     }
 }

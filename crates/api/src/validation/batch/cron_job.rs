@@ -1,6 +1,8 @@
 //! CronJob validation (spec/jobs.md 7.1). The whole spec is mutable, and a schedule that never
 //! fires is valid.
 
+use piecework_json::Value;
+
 use super::job;
 use crate::{
     cron::{
@@ -9,9 +11,8 @@ use crate::{
     },
     meta, names,
     status::FieldError,
-    validation::meta::fields::{non_negative, one_of, is_present, text},
+    validation::meta::fields::{is_present, non_negative, one_of, text},
 };
-use piecework_json::Value;
 
 /// Maximum name length. Job names are up to 11 bytes longer and must fit in a label.
 pub const MAX_NAME_BYTES: usize = 52;
@@ -22,9 +23,15 @@ pub fn validate_spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<Fie
     let (spec, old_spec) = (&cron_job["spec"], old.map(|old| &old["spec"]));
     validate_schedule(spec, old_spec, errors);
     non_negative(spec, "spec", "startingDeadlineSeconds", errors);
-    if is_present(spec, "timeZone") && old_spec.is_none_or(|old_spec| old_spec["timeZone"] != spec["timeZone"]) {
+    if is_present(spec, "timeZone")
+        && old_spec.is_none_or(|old_spec| old_spec["timeZone"] != spec["timeZone"])
+    {
         let name = text(spec, "timeZone");
-        errors.extend(cron::validate_zone(name).into_iter().map(|message| FieldError::invalid("spec.timeZone", name, message)));
+        errors.extend(
+            cron::validate_zone(name)
+                .into_iter()
+                .map(|message| FieldError::invalid("spec.timeZone", name, message)),
+        );
     }
     if text(spec, "concurrencyPolicy").is_empty() {
         errors.push(FieldError::required("spec.concurrencyPolicy", ""));
@@ -35,13 +42,18 @@ pub fn validate_spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<Fie
     non_negative(spec, "spec", "failedJobsHistoryLimit", errors);
     let name = meta::name(cron_job);
     if old.is_none() && name.len() > MAX_NAME_BYTES {
-        errors.push(FieldError::invalid("metadata.name", name, format!("must be no more than {MAX_NAME_BYTES} characters")));
+        errors.push(FieldError::invalid(
+            "metadata.name",
+            name,
+            format!("must be no more than {MAX_NAME_BYTES} characters"),
+        ));
     } else if old.is_none_or(|old| invalid_hostname(old).is_none())
         && let Some(hostname) = invalid_hostname(cron_job)
     {
         let detail = format!(
-            "the Pods of its Indexed Jobs would have hostnames like {hostname}, which is not a DNS label (at most 63 characters, no dots): \
-             change the name or lower spec.jobTemplate.spec.completions"
+            "the Pods of its Indexed Jobs would have hostnames like {hostname}, which is not a \
+             DNS label (at most 63 characters, no dots): change the name or lower \
+             spec.jobTemplate.spec.completions"
         );
         errors.push(FieldError::invalid("metadata.name", name, detail));
     }
@@ -53,7 +65,11 @@ pub fn validate_daylight_saving(cron_job: &Value, errors: &mut Vec<FieldError>) 
     if let Some(value) = cron_job["metadata"]["annotations"][DAYLIGHT_SAVING].as_str()
         && DaylightSaving::parse(Some(value)).is_none()
     {
-        errors.push(FieldError::not_supported(format!("metadata.annotations[{DAYLIGHT_SAVING}]"), value, &DaylightSaving::VALUES));
+        errors.push(FieldError::not_supported(
+            format!("metadata.annotations[{DAYLIGHT_SAVING}]"),
+            value,
+            &DaylightSaving::VALUES,
+        ));
     }
 }
 
@@ -75,7 +91,8 @@ fn validate_schedule(spec: &Value, old_spec: Option<&Value>, errors: &mut Vec<Fi
         errors.push(FieldError::required("spec.schedule", ""));
         return;
     }
-    let mut invalid = |message: &str| errors.push(FieldError::invalid("spec.schedule", schedule, message));
+    let mut invalid =
+        |message: &str| errors.push(FieldError::invalid("spec.schedule", schedule, message));
     if let Err(error) = cron::parse(schedule) {
         invalid(&error.to_string());
     }
@@ -94,14 +111,23 @@ fn validate_job_template(template: &Value, errors: &mut Vec<FieldError>) {
     let job_spec = &template["spec"];
     let mut inner = vec![];
     job::validate_template_spec(job_spec, &mut inner);
-    errors.extend(inner.into_iter().map(|error| FieldError { path: format!("spec.jobTemplate.{}", error.path), ..error }));
+    errors.extend(
+        inner
+            .into_iter()
+            .map(|error| FieldError { path: format!("spec.jobTemplate.{}", error.path), ..error }),
+    );
     if is_present(job_spec, "selector") {
         let path = "spec.jobTemplate.spec.selector";
         errors.push(
-            FieldError::invalid(path, "", "`selector` will be auto-generated").with_ordered_value(&job_spec["selector"], job::SELECTOR_ORDER),
+            FieldError::invalid(path, "", "`selector` will be auto-generated")
+                .with_ordered_value(&job_spec["selector"], job::SELECTOR_ORDER),
         );
     }
     if job_spec["manualSelector"] == true {
-        errors.push(FieldError::not_supported("spec.jobTemplate.spec.manualSelector", true, &["nil", "false"]));
+        errors.push(FieldError::not_supported(
+            "spec.jobTemplate.spec.manualSelector",
+            true,
+            &["nil", "false"],
+        ));
     }
 }

@@ -1,16 +1,17 @@
 //! Tests for CronJob defaulting, preparation and validation.
 #![allow(clippy::unwrap_used)]
 
+use piecework_json::{Value, json};
+
 use crate::{
     kinds::{Kind, by_kind},
     strategy,
     validation::{
-        create,
+        check_api_rules, create,
         fixtures::{cron_job, error_strings, with},
-        check_api_rules, status_update, update,
+        status_update, update,
     },
 };
-use piecework_json::{Value, json};
 
 fn kind() -> &'static Kind {
     by_kind("batch/v1", "CronJob").unwrap()
@@ -31,8 +32,14 @@ fn a_plain_cron_job_is_valid_and_has_defaults() {
     );
     let job = &spec["jobTemplate"]["spec"];
     assert_eq!(job["template"]["spec"]["dnsPolicy"], "ClusterFirst");
-    assert!(job["backoffLimit"].is_null() && job["completions"].is_null(), "Job fields are defaulted only when the Job is created: {job}");
-    assert_eq!((&cron_job()["status"], &cron_job()["metadata"]["generation"]), (&json!({}), &json!(1)));
+    assert!(
+        job["backoffLimit"].is_null() && job["completions"].is_null(),
+        "Job fields are defaulted only when the Job is created: {job}"
+    );
+    assert_eq!(
+        (&cron_job()["status"], &cron_job()["metadata"]["generation"]),
+        (&json!({}), &json!(1))
+    );
 }
 
 #[test]
@@ -40,20 +47,38 @@ fn reports_one_error_per_invalid_field() {
     let job = "/spec/jobTemplate/spec";
     let rows = [
         ("/spec/schedule".to_owned(), json!(""), "spec.schedule: Required value"),
-        ("/spec/schedule".into(), json!("0 0 * * 7"), "spec.schedule: Invalid value: \"0 0 * * 7\": end of range (7) above maximum (6): 7"),
+        (
+            "/spec/schedule".into(),
+            json!("0 0 * * 7"),
+            "spec.schedule: Invalid value: \"0 0 * * 7\": end of range (7) above maximum (6): 7",
+        ),
         (
             "/spec/schedule".into(),
             json!("TZ=UTC 0 0 * * *"),
-            "spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use TZ or CRON_TZ in schedule, use timeZone field instead",
+            "spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use TZ or CRON_TZ in \
+             schedule, use timeZone field instead",
         ),
-        ("/spec/timeZone".into(), json!(""), "spec.timeZone: Invalid value: \"\": timeZone must be nil or non-empty string"),
+        (
+            "/spec/timeZone".into(),
+            json!(""),
+            "spec.timeZone: Invalid value: \"\": timeZone must be nil or non-empty string",
+        ),
         (
             "/spec/timeZone".into(),
             json!("Local"),
-            "spec.timeZone: Invalid value: \"Local\": timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones",
+            "spec.timeZone: Invalid value: \"Local\": timeZone must be an explicit time zone as \
+             defined in https://www.iana.org/time-zones",
         ),
-        ("/spec/timeZone".into(), json!("../x"), "spec.timeZone: Invalid value: \"../x\": unknown time zone ../x"),
-        ("/spec/timeZone".into(), json!("Mars/Base"), "spec.timeZone: Invalid value: \"Mars/Base\": unknown time zone Mars/Base"),
+        (
+            "/spec/timeZone".into(),
+            json!("../x"),
+            "spec.timeZone: Invalid value: \"../x\": unknown time zone ../x",
+        ),
+        (
+            "/spec/timeZone".into(),
+            json!("Mars/Base"),
+            "spec.timeZone: Invalid value: \"Mars/Base\": unknown time zone Mars/Base",
+        ),
         (
             "/spec/startingDeadlineSeconds".into(),
             json!(-1),
@@ -63,12 +88,14 @@ fn reports_one_error_per_invalid_field() {
         (
             "/spec/concurrencyPolicy".into(),
             json!("Queue"),
-            "spec.concurrencyPolicy: Unsupported value: \"Queue\": supported values: \"Allow\", \"Forbid\", \"Replace\"",
+            "spec.concurrencyPolicy: Unsupported value: \"Queue\": supported values: \"Allow\", \
+             \"Forbid\", \"Replace\"",
         ),
         (
             "/spec/successfulJobsHistoryLimit".into(),
             json!(-1),
-            "spec.successfulJobsHistoryLimit: Invalid value: -1: must be greater than or equal to 0",
+            "spec.successfulJobsHistoryLimit: Invalid value: -1: must be greater than or equal to \
+             0",
         ),
         (
             "/spec/failedJobsHistoryLimit".into(),
@@ -78,33 +105,45 @@ fn reports_one_error_per_invalid_field() {
         (
             format!("{job}/selector"),
             json!({"matchLabels": {"a": "b"}}),
-            "spec.jobTemplate.spec.selector: Invalid value: {\"matchLabels\":{\"a\":\"b\"}}: `selector` will be auto-generated",
+            "spec.jobTemplate.spec.selector: Invalid value: {\"matchLabels\":{\"a\":\"b\"}}: \
+             `selector` will be auto-generated",
         ),
         (
             format!("{job}/manualSelector"),
             json!(true),
-            "spec.jobTemplate.spec.manualSelector: Unsupported value: true: supported values: \"nil\", \"false\"",
+            "spec.jobTemplate.spec.manualSelector: Unsupported value: true: supported values: \
+             \"nil\", \"false\"",
         ),
         (
             format!("{job}/parallelism"),
             json!(-1),
-            "spec.jobTemplate.spec.parallelism: Invalid value: -1: must be greater than or equal to 0",
+            "spec.jobTemplate.spec.parallelism: Invalid value: -1: must be greater than or equal \
+             to 0",
         ),
         (
             format!("{job}/successPolicy"),
             json!({"rules": []}),
-            "spec.jobTemplate.spec.successPolicy: Invalid value: {\"rules\":[]}: requires indexed completion mode",
+            "spec.jobTemplate.spec.successPolicy: Invalid value: {\"rules\":[]}: requires indexed \
+             completion mode",
         ),
         (
             format!("{job}/template/spec/restartPolicy"),
             json!("Always"),
-            "spec.jobTemplate.spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\"",
+            "spec.jobTemplate.spec.template.spec.restartPolicy: Required value: valid values: \
+             \"OnFailure\", \"Never\"",
         ),
-        (format!("{job}/template/spec/containers"), json!([]), "spec.jobTemplate.spec.template.spec.containers: Required value"),
+        (
+            format!("{job}/template/spec/containers"),
+            json!([]),
+            "spec.jobTemplate.spec.template.spec.containers: Required value",
+        ),
     ];
     for (pointer, value, expected) in rows {
         let actual = create_errors(&[(&pointer, value.clone())]);
-        assert!(actual.len() == 1 && actual[0].starts_with(expected), "{pointer} {value}: {actual:#?}");
+        assert!(
+            actual.len() == 1 && actual[0].starts_with(expected),
+            "{pointer} {value}: {actual:#?}"
+        );
     }
 }
 
@@ -132,19 +171,29 @@ fn accepts_edge_cases() {
         ("/spec/jobTemplate/metadata", json!({"labels": {"a": "b"}})),
         ("/spec/jobTemplate/metadata", json!({"labels": {"not a key": "b"}})),
     ] {
-        assert_eq!(create_errors(&[(pointer, value.clone())]), Vec::<String>::new(), "{pointer} {value}");
+        assert_eq!(
+            create_errors(&[(pointer, value.clone())]),
+            Vec::<String>::new(),
+            "{pointer} {value}"
+        );
     }
 }
 
 #[test]
 fn allows_existing_zone_prefix() {
     let stored = with(cron_job(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
-    let update_errors = |changes: &[(&str, Value)]| error_strings(update(kind(), &with(stored.clone(), changes), &stored));
-    assert_eq!(update_errors(&[("/spec/schedule", json!("CRON_TZ=Europe/Paris 0 0 * * *"))]), Vec::<String>::new());
+    let update_errors = |changes: &[(&str, Value)]| {
+        error_strings(update(kind(), &with(stored.clone(), changes), &stored))
+    };
+    assert_eq!(
+        update_errors(&[("/spec/schedule", json!("CRON_TZ=Europe/Paris 0 0 * * *"))]),
+        Vec::<String>::new()
+    );
     assert_eq!(update_errors(&[("/spec/suspend", json!(true))]), Vec::<String>::new());
     assert_eq!(
         update_errors(&[("/spec/timeZone", json!("UTC"))]),
-        ["spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use both timeZone field and TZ or CRON_TZ in schedule"]
+        ["spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use both timeZone field \
+             and TZ or CRON_TZ in schedule"]
     );
     let plain = cron_job();
     let zoned = with(plain.clone(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
@@ -154,18 +203,34 @@ fn allows_existing_zone_prefix() {
 #[test]
 fn unknown_stored_zone_does_not_block_updates() {
     let stored = with(cron_job(), &[("/spec/timeZone", json!("Mars/Base"))]);
-    assert_eq!(error_strings(update(kind(), &with(stored.clone(), &[("/spec/suspend", json!(true))]), &stored)), Vec::<String>::new());
-    assert_eq!(update(kind(), &with(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]), &stored).len(), 1);
+    assert_eq!(
+        error_strings(update(
+            kind(),
+            &with(stored.clone(), &[("/spec/suspend", json!(true))]),
+            &stored
+        )),
+        Vec::<String>::new()
+    );
+    assert_eq!(
+        update(kind(), &with(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]), &stored)
+            .len(),
+        1
+    );
 }
 
 #[test]
 fn updates_spec_and_status_separately() {
-    let stored = with(cron_job(), &[("/status", json!({"lastScheduleTime": "2026-11-23T17:00:00Z"}))]);
-    let mut new = with(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({}))]);
+    let stored =
+        with(cron_job(), &[("/status", json!({"lastScheduleTime": "2026-11-23T17:00:00Z"}))]);
+    let mut new =
+        with(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({}))]);
     assert_eq!(strategy::prepare_update(kind(), &mut new, &stored), Vec::<String>::new());
     assert_eq!((&new["metadata"]["generation"], &new["status"]), (&json!(2), &stored["status"]));
     assert_eq!(error_strings(update(kind(), &new, &stored)), Vec::<String>::new());
-    let mut status = with(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({"active": []}))]);
+    let mut status = with(
+        stored.clone(),
+        &[("/spec/schedule", json!("@hourly")), ("/status", json!({"active": []}))],
+    );
     strategy::prepare_status_update(kind(), &mut status, &stored);
     assert_eq!((&status["spec"], &status["status"]), (&stored["spec"], &json!({"active": []})));
     assert_eq!(error_strings(status_update(kind(), &status, &stored)), Vec::<String>::new());
@@ -174,22 +239,38 @@ fn updates_spec_and_status_separately() {
 #[test]
 fn warnings() {
     let create_warnings = |changes: &[(&str, Value)]| {
-        strategy::prepare_create(kind(), &mut with(cron_job(), changes), "2026-11-23T17:00:00Z".parse().unwrap())
+        strategy::prepare_create(
+            kind(),
+            &mut with(cron_job(), changes),
+            "2026-11-23T17:00:00Z".parse().unwrap(),
+        )
     };
     assert_eq!(create_warnings(&[]), Vec::<String>::new());
-    let duplicate_env = json!([{"name": "c", "image": "x", "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]}]);
+    let duplicate_env = json!([{
+        "name": "c",
+        "image": "x",
+        "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}],
+    }]);
     for (pointer, value, start) in [
         ("/metadata/name", json!("a.b"), "metadata.name: this is used in Pod names and hostnames"),
-        ("/spec/jobTemplate/spec/template/spec/containers", duplicate_env, "spec.jobTemplate.spec.template.spec.containers[0].env[1]: hides"),
+        (
+            "/spec/jobTemplate/spec/template/spec/containers",
+            duplicate_env,
+            "spec.jobTemplate.spec.template.spec.containers[0].env[1]: hides",
+        ),
     ] {
         let actual = create_warnings(&[(pointer, value)]);
         assert!(actual.len() == 1 && actual[0].starts_with(start), "{actual:?}");
     }
-    let stored = with(cron_job(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *")), ("/metadata/name", json!("a.b"))]);
+    let stored = with(
+        cron_job(),
+        &[("/spec/schedule", json!("TZ=UTC 0 0 * * *")), ("/metadata/name", json!("a.b"))],
+    );
     assert_eq!(
         strategy::prepare_update(kind(), &mut stored.clone(), &stored),
-        ["cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, \
-          see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"]
+        ["cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, see \
+             https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more \
+             details"]
     );
 }
 
@@ -205,20 +286,39 @@ fn indexed_template_requires_valid_hostnames() {
     };
     let long = "n".repeat(52);
     assert_eq!(error_strings(create(kind(), &indexed(&long, 10))), [""; 0]);
-    for errors in
-        [create(kind(), &indexed(&long, 11)), create(kind(), &indexed("a.b", 1)), update(kind(), &indexed(&long, 11), &indexed(&long, 10))]
-    {
+    for errors in [
+        create(kind(), &indexed(&long, 11)),
+        create(kind(), &indexed("a.b", 1)),
+        update(kind(), &indexed(&long, 11), &indexed(&long, 10)),
+    ] {
         let errors = error_strings(errors);
-        assert!(matches!(&errors[..], [error] if error.starts_with("metadata.name") && error.contains("not a DNS label")), "{errors:?}");
+        assert!(
+            matches!(
+                &errors[..],
+                [error] if error.starts_with("metadata.name") && error.contains("not a DNS label")
+            ),
+            "{errors:?}"
+        );
     }
-    assert_eq!(error_strings(update(kind(), &indexed(&long, 12), &indexed(&long, 11))), [""; 0], "a stored CronJob stays editable");
+    assert_eq!(
+        error_strings(update(kind(), &indexed(&long, 12), &indexed(&long, 11))),
+        [""; 0],
+        "a stored CronJob stays editable"
+    );
 }
 
 #[test]
 fn the_daylight_saving_annotation_is_validated() {
     for (value, errors) in [("once-a-day", 0), ("wall-clock", 0), ("true", 1), ("", 1)] {
-        let new = with(cron_job(), &[("/metadata/annotations", json!({"piecework.dev/daylight-saving": value}))]);
-        let actual = [create(kind(), &new), update(kind(), &new, &cron_job()), status_update(kind(), &new, &cron_job())];
+        let new = with(
+            cron_job(),
+            &[("/metadata/annotations", json!({"piecework.dev/daylight-saving": value}))],
+        );
+        let actual = [
+            create(kind(), &new),
+            update(kind(), &new, &cron_job()),
+            status_update(kind(), &new, &cron_job()),
+        ];
         assert_eq!(actual.map(|actual| actual.len()), [errors; 3], "{value}");
     }
 }
@@ -227,7 +327,8 @@ fn the_daylight_saving_annotation_is_validated() {
 fn only_schedule_edits_update_change_time() {
     use crate::cron::annotations::{DAYLIGHT_SAVING, SCHEDULE_CHANGED_AT};
     let (earlier, now) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
-    let mut stored = with(cron_job(), &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))]);
+    let mut stored =
+        with(cron_job(), &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))]);
     for (path, value, expected) in [
         ("/spec/schedule", json!("@daily"), now),
         ("/spec/timeZone", json!("Asia/Tokyo"), now),
@@ -239,7 +340,10 @@ fn only_schedule_edits_update_change_time() {
     ] {
         let mut new = with(stored.clone(), &[(path, value.clone())]);
         strategy::record_schedule_change(kind(), &mut new, &stored, now.parse().unwrap());
-        assert_eq!(new["metadata"]["annotations"][SCHEDULE_CHANGED_AT], expected, "{path} = {value}");
+        assert_eq!(
+            new["metadata"]["annotations"][SCHEDULE_CHANGED_AT], expected,
+            "{path} = {value}"
+        );
     }
     strategy::prepare_create(kind(), &mut stored, now.parse().unwrap());
     assert!(stored["metadata"]["annotations"].is_null(), "a copy does not inherit the time");

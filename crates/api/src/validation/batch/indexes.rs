@@ -8,7 +8,10 @@ pub enum IndexError {
     #[error("non-increasing order, previous: {previous}, current: {current}")]
     NotIncreasing { previous: i64, current: i64 },
     /// An interval contains more than one `-`.
-    #[error("the fragment {0:?} violates the requirement that an index interval can have at most two parts separated by '-'")]
+    #[error(
+        "the fragment {0:?} violates the requirement that an index interval can have at most two \
+         parts separated by '-'"
+    )]
     TooManyParts(String),
     /// An index is not below `completions`.
     #[error("too large index: {0:?}")]
@@ -97,11 +100,31 @@ mod tests {
 
     #[test]
     fn parses_index_lists() {
-        for (text, ranges) in [("", vec![]), ("0", vec![(0, 0)]), ("1,3-5,7", vec![(1, 1), (3, 5), (7, 7)]), ("0-9", vec![(0, 9)])] {
+        for (text, ranges) in [
+            ("", vec![]),
+            ("0", vec![(0, 0)]),
+            ("1,3-5,7", vec![(1, 1), (3, 5), (7, 7)]),
+            ("0-9", vec![(0, 9)]),
+        ] {
             assert_eq!(parse(text, 10).unwrap(), ranges, "{text}");
         }
-        for text in ["a", "1,", ",1", "-1", "1-", "1-2-3", "5-5", "5-3", "3,3", "3-5,5", "4,2", "10", "0-10", " 1", "99999999999999999999"]
-        {
+        for text in [
+            "a",
+            "1,",
+            ",1",
+            "-1",
+            "1-",
+            "1-2-3",
+            "5-5",
+            "5-3",
+            "3,3",
+            "3-5,5",
+            "4,2",
+            "10",
+            "0-10",
+            " 1",
+            "99999999999999999999",
+        ] {
             assert!(parse(text, 10).is_err(), "{text}");
         }
         assert_eq!(count(&parse("1,3-5,7", 10).unwrap()), 5);
@@ -110,10 +133,18 @@ mod tests {
 
     #[test]
     fn overlaps() {
-        for (one, other, expected) in
-            [("1,3-5", "2,6", None), ("1,3-5", "4", Some(4)), ("", "1", None), ("0-9", "9", Some(9)), ("7", "1,7", Some(7))]
-        {
-            assert_eq!(overlap(&parse(one, 10).unwrap(), &parse(other, 10).unwrap()), expected, "{one} {other}");
+        for (one, other, expected) in [
+            ("1,3-5", "2,6", None),
+            ("1,3-5", "4", Some(4)),
+            ("", "1", None),
+            ("0-9", "9", Some(9)),
+            ("7", "1,7", Some(7)),
+        ] {
+            assert_eq!(
+                overlap(&parse(one, 10).unwrap(), &parse(other, 10).unwrap()),
+                expected,
+                "{one} {other}"
+            );
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Job spec validation, applied on create and update (spec/jobs.md 2.5).
 
+use piecework_json::{Value, json};
+
 use super::job_policies;
 use crate::{
     meta, names,
@@ -8,13 +10,12 @@ use crate::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
     validation::{
         meta::{
-            fields::{one_of_strict, int, non_negative, is_present, text},
+            fields::{int, is_present, non_negative, one_of_strict, text},
             metadata,
         },
         pod,
     },
 };
-use piecework_json::{Value, json};
 
 /// Maximum `parallelism` and `maxFailedIndexes` of an Indexed Job (spec/jobs.md, appendix B).
 pub const MAX_INDEXED_PARALLELISM: i64 = 100_000;
@@ -50,7 +51,11 @@ fn validate_common(spec: &Value, errors: &mut Vec<FieldError>) {
     validate_completion_mode(spec, errors);
     job_policies::validate_failure_policy(spec, errors);
     job_policies::validate_success_policy(spec, errors);
-    let replacements: &[&str] = if is_present(spec, "podFailurePolicy") { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
+    let replacements: &[&str] = if is_present(spec, "podFailurePolicy") {
+        &["Failed"]
+    } else {
+        &["Failed", "TerminatingOrFailed"]
+    };
     one_of_strict(spec, "spec", "podReplacementPolicy", replacements, errors);
     validate_template(spec, errors);
 }
@@ -82,19 +87,27 @@ fn validate_generated_selector(job: &Value, old: Option<&Value>, errors: &mut Ve
     let pair = |index: usize| [(CONTROLLER_UID_LABELS[index], uid), (JOB_NAME_LABELS[index], name)];
     let mut required = pair(0).to_vec();
     // Jobs that predate the prefixed labels stay valid (spec/jobs.md 2.5).
-    let prefixed = |old: &Value| pair(1).iter().all(|(key, _)| is_present(&old["spec"]["template"]["metadata"]["labels"], key));
+    let prefixed = |old: &Value| {
+        pair(1)
+            .iter()
+            .all(|(key, _)| is_present(&old["spec"]["template"]["metadata"]["labels"], key))
+    };
     if old.is_none_or(prefixed) {
         required.extend(pair(1));
     }
     for (key, value) in &required {
-        let (path, detail) = (format!("spec.template.metadata.labels[{key}]"), format!("must be '{value}'"));
+        let (path, detail) =
+            (format!("spec.template.metadata.labels[{key}]"), format!("must be '{value}'"));
         match labels[*key].as_str() {
             None => errors.push(FieldError::required(path, detail)),
-            Some(actual) if actual != *value => errors.push(FieldError::invalid(path, labels.clone(), detail)),
+            Some(actual) if actual != *value => {
+                errors.push(FieldError::invalid(path, labels.clone(), detail))
+            }
             Some(_) => {}
         }
     }
-    let expected = required.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
+    let expected =
+        required.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
     if let Ok(selector) = LabelSelector::from_object(&job["spec"]["selector"])
         && !selector.matches(Some(&expected))
     {
@@ -118,7 +131,10 @@ fn validate_numbers(spec: &Value, errors: &mut Vec<FieldError>) {
         non_negative(spec, "spec", field, errors);
     }
     if is_present(spec, "maxFailedIndexes") && !is_present(spec, "backoffLimitPerIndex") {
-        errors.push(FieldError::required("spec.backoffLimitPerIndex", "when maxFailedIndexes is specified"));
+        errors.push(FieldError::required(
+            "spec.backoffLimitPerIndex",
+            "when maxFailedIndexes is specified",
+        ));
     }
 }
 
@@ -129,7 +145,11 @@ fn validate_completion_mode(spec: &Value, errors: &mut Vec<FieldError>) {
         None | Some("NonIndexed") => {
             for field in ["backoffLimitPerIndex", "maxFailedIndexes"] {
                 if is_present(spec, field) {
-                    errors.push(FieldError::invalid(format!("spec.{field}"), spec[field].clone(), "requires indexed completion mode"));
+                    errors.push(FieldError::invalid(
+                        format!("spec.{field}"),
+                        spec[field].clone(),
+                        "requires indexed completion mode",
+                    ));
                 }
             }
         }
@@ -144,21 +164,37 @@ fn validate_indexed(spec: &Value, errors: &mut Vec<FieldError>) {
     }
     let mut at_most = |field: &str, limit: i64, detail: String| {
         if let Some(number) = int(spec, field).filter(|n| *n > limit) {
-            errors.push(FieldError::invalid(format!("spec.{field}"), number, format!("must be less than or equal to {detail}")));
+            errors.push(FieldError::invalid(
+                format!("spec.{field}"),
+                number,
+                format!("must be less than or equal to {detail}"),
+            ));
         }
     };
-    at_most("parallelism", MAX_INDEXED_PARALLELISM, format!("{MAX_INDEXED_PARALLELISM} when completion mode is Indexed"));
+    at_most(
+        "parallelism",
+        MAX_INDEXED_PARALLELISM,
+        format!("{MAX_INDEXED_PARALLELISM} when completion mode is Indexed"),
+    );
     at_most("maxFailedIndexes", completions.unwrap_or(i64::MAX), "completions".into());
     at_most("maxFailedIndexes", MAX_INDEXED_PARALLELISM, MAX_INDEXED_PARALLELISM.to_string());
-    if completions.is_some_and(|n| n > MANY_COMPLETIONS) && is_present(spec, "backoffLimitPerIndex") {
-        let limit_detail = format!("{MANY_COMPLETIONS_LIMIT} when completions are above {MANY_COMPLETIONS} and used with backoff limit per index");
+    if completions.is_some_and(|n| n > MANY_COMPLETIONS) && is_present(spec, "backoffLimitPerIndex")
+    {
+        let limit_detail = format!(
+            "{MANY_COMPLETIONS_LIMIT} when completions are above {MANY_COMPLETIONS} and used with \
+             backoff limit per index"
+        );
         if !is_present(spec, "maxFailedIndexes") {
             let detail = format!("must be specified when completions is above {MANY_COMPLETIONS}");
             errors.push(FieldError::required("spec.maxFailedIndexes", detail));
         }
         for field in ["parallelism", "maxFailedIndexes"] {
             if let Some(number) = int(spec, field).filter(|n| *n > MANY_COMPLETIONS_LIMIT) {
-                errors.push(FieldError::invalid(format!("spec.{field}"), number, format!("must be less than or equal to {limit_detail}")));
+                errors.push(FieldError::invalid(
+                    format!("spec.{field}"),
+                    number,
+                    format!("must be less than or equal to {limit_detail}"),
+                ));
             }
         }
     }
@@ -169,12 +205,20 @@ fn validate_managed_by(spec: &Value, errors: &mut Vec<FieldError>) {
         return;
     }
     let value = text(spec, "managedBy");
-    let mut invalid = |part: &str, message: String| errors.push(FieldError::invalid("spec.managedBy", part, message));
+    let mut invalid = |part: &str, message: String| {
+        errors.push(FieldError::invalid("spec.managedBy", part, message))
+    };
     match value.split_once('/') {
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
             names::dns_subdomain(domain).into_iter().for_each(|message| invalid(domain, message));
-            if !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b)) {
-                invalid(path, r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')".into());
+            if !path
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b))
+            {
+                invalid(
+                    path,
+                    r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')".into()
+                );
             }
         }
         _ if value.is_empty() => errors.push(FieldError::required("spec.managedBy", "")),
@@ -197,7 +241,11 @@ fn validate_selector(spec: &Value, errors: &mut Vec<FieldError>) {
         && !selector.matches(labels)
     {
         let value = spec["template"]["metadata"]["labels"].clone();
-        errors.push(FieldError::invalid("spec.template.metadata.labels", value, "`selector` does not match template `labels`"));
+        errors.push(FieldError::invalid(
+            "spec.template.metadata.labels",
+            value,
+            "`selector` does not match template `labels`",
+        ));
     }
 }
 
@@ -206,9 +254,15 @@ fn validate_template(spec: &Value, errors: &mut Vec<FieldError>) {
     pod::validate_template(template, "spec.template", errors);
     let path = "spec.template.spec.restartPolicy";
     match text(&template["spec"], "restartPolicy") {
-        "" | "Always" => errors.push(FieldError::required(path, "valid values: \"OnFailure\", \"Never\"")),
+        "" | "Always" => {
+            errors.push(FieldError::required(path, "valid values: \"OnFailure\", \"Never\""))
+        }
         "OnFailure" if is_present(spec, "podFailurePolicy") => {
-            errors.push(FieldError::invalid(path, "OnFailure", "only \"Never\" is supported when podFailurePolicy is specified"));
+            errors.push(FieldError::invalid(
+                path,
+                "OnFailure",
+                "only \"Never\" is supported when podFailurePolicy is specified",
+            ));
         }
         "OnFailure" | "Never" => {}
         // Pod validation has already reported this with three allowed values. Upstream reports both

@@ -1,13 +1,17 @@
 //! Validates a Job's `podFailurePolicy` and `successPolicy` (spec/jobs.md 2.5).
 
+use std::collections::BTreeSet;
+
+use piecework_json::Value;
+
 use super::indexes;
 use crate::{
     names,
     status::FieldError,
-    validation::meta::fields::{int, invalid_without_value, list, non_negative, one_of, is_present, text},
+    validation::meta::fields::{
+        int, invalid_without_value, is_present, list, non_negative, one_of, text,
+    },
 };
-use piecework_json::Value;
-use std::collections::BTreeSet;
 
 /// Maximum number of rules per policy. This and the next three limits are from spec/jobs.md,
 /// appendix B.
@@ -37,29 +41,55 @@ pub fn validate_failure_policy(spec: &Value, errors: &mut Vec<FieldError>) {
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("spec.podFailurePolicy.rules[{index}]");
         if text(rule, "action").is_empty() {
-            errors.push(FieldError::required(format!("{path}.action"), r#"valid values: ["Count" "FailIndex" "FailJob" "Ignore"]"#));
+            errors.push(FieldError::required(
+                format!("{path}.action"),
+                r#"valid values: ["Count" "FailIndex" "FailJob" "Ignore"]"#,
+            ));
         }
         one_of(rule, &path, "action", &["Count", "FailIndex", "FailJob", "Ignore"], errors);
         if rule["action"] == "FailIndex" && !is_present(spec, "backoffLimitPerIndex") {
-            errors.push(FieldError::invalid(format!("{path}.action"), "FailIndex", "requires the backoffLimitPerIndex to be set"));
+            errors.push(FieldError::invalid(
+                format!("{path}.action"),
+                "FailIndex",
+                "requires the backoffLimitPerIndex to be set",
+            ));
         }
         let conditions = list(rule, "onPodConditions");
-        validate_exit_codes(&rule["onExitCodes"], &format!("{path}.onExitCodes"), &containers, errors);
+        validate_exit_codes(
+            &rule["onExitCodes"],
+            &format!("{path}.onExitCodes"),
+            &containers,
+            errors,
+        );
         validate_pod_conditions(conditions, &format!("{path}.onPodConditions"), errors);
         match (is_present(rule, "onExitCodes"), !conditions.is_empty()) {
-            (true, true) => errors.push(invalid_without_value(path, "specifying both OnExitCodes and OnPodConditions is not supported")),
-            (false, false) => errors.push(invalid_without_value(path, "specifying one of OnExitCodes and OnPodConditions is required")),
+            (true, true) => errors.push(invalid_without_value(
+                path,
+                "specifying both OnExitCodes and OnPodConditions is not supported",
+            )),
+            (false, false) => errors.push(invalid_without_value(
+                path,
+                "specifying one of OnExitCodes and OnPodConditions is required",
+            )),
             _ => {}
         }
     }
 }
 
-fn validate_exit_codes(codes: &Value, path: &str, containers: &BTreeSet<&str>, errors: &mut Vec<FieldError>) {
+fn validate_exit_codes(
+    codes: &Value,
+    path: &str,
+    containers: &BTreeSet<&str>,
+    errors: &mut Vec<FieldError>,
+) {
     if codes.is_null() {
         return;
     }
     if text(codes, "operator").is_empty() {
-        errors.push(FieldError::required(format!("{path}.operator"), r#"valid values: ["In" "NotIn"]"#));
+        errors.push(FieldError::required(
+            format!("{path}.operator"),
+            r#"valid values: ["In" "NotIn"]"#,
+        ));
     }
     one_of(codes, path, "operator", &["In", "NotIn"], errors);
     if let Some(name) = codes["containerName"].as_str().filter(|name| !containers.contains(name)) {
@@ -72,7 +102,11 @@ fn validate_exit_codes(codes: &Value, path: &str, containers: &BTreeSet<&str>, e
     let values = list(codes, "values");
     let values_path = format!("{path}.values");
     if values.is_empty() {
-        errors.push(FieldError::invalid(&values_path, codes["values"].clone(), "at least one value is required"));
+        errors.push(FieldError::invalid(
+            &values_path,
+            codes["values"].clone(),
+            "at least one value is required",
+        ));
     } else if values.len() > MAX_EXIT_CODES {
         errors.push(FieldError::too_many(&values_path, values.len(), MAX_EXIT_CODES));
     }
@@ -80,7 +114,11 @@ fn validate_exit_codes(codes: &Value, path: &str, containers: &BTreeSet<&str>, e
     let mut seen = BTreeSet::new();
     for (index, number) in numbers.iter().enumerate() {
         if *number == 0 && codes["operator"] == "In" {
-            errors.push(FieldError::invalid(format!("{values_path}[{index}]"), 0, "must not be 0 for the In operator"));
+            errors.push(FieldError::invalid(
+                format!("{values_path}[{index}]"),
+                0,
+                "must not be 0 for the In operator",
+            ));
         }
         if !seen.insert(number) {
             errors.push(FieldError::duplicate(format!("{values_path}[{index}]"), *number));
@@ -98,9 +136,16 @@ fn validate_pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<Fi
     for (index, pattern) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let kind = text(pattern, "type");
-        errors.extend(names::qualified_name(kind).into_iter().map(|error| FieldError::invalid(format!("{path}.type"), kind, error)));
+        errors.extend(
+            names::qualified_name(kind)
+                .into_iter()
+                .map(|error| FieldError::invalid(format!("{path}.type"), kind, error)),
+        );
         if text(pattern, "status").is_empty() {
-            errors.push(FieldError::required(format!("{path}.status"), r#"valid values: ["False" "True" "Unknown"]"#));
+            errors.push(FieldError::required(
+                format!("{path}.status"),
+                r#"valid values: ["False" "True" "Unknown"]"#,
+            ));
         }
         one_of(pattern, &path, "status", &["False", "True", "Unknown"], errors);
     }
@@ -113,13 +158,20 @@ pub fn validate_success_policy(spec: &Value, errors: &mut Vec<FieldError>) {
         return;
     }
     if text(spec, "completionMode") != "Indexed" {
-        errors.push(FieldError::invalid("spec.successPolicy", policy.clone(), "requires indexed completion mode"));
+        errors.push(FieldError::invalid(
+            "spec.successPolicy",
+            policy.clone(),
+            "requires indexed completion mode",
+        ));
         return;
     }
     let rules = list(policy, "rules");
     let path = "spec.successPolicy.rules";
     if rules.is_empty() {
-        errors.push(FieldError::required(path, "at least one rules must be specified when the successPolicy is specified"));
+        errors.push(FieldError::required(
+            path,
+            "at least one rules must be specified when the successPolicy is specified",
+        ));
     } else if rules.len() > MAX_RULES {
         errors.push(FieldError::too_many(path, rules.len(), MAX_RULES));
     }
@@ -131,7 +183,10 @@ pub fn validate_success_policy(spec: &Value, errors: &mut Vec<FieldError>) {
 
 fn validate_success_rule(rule: &Value, path: &str, completions: i64, errors: &mut Vec<FieldError>) {
     if !is_present(rule, "succeededCount") && !is_present(rule, "succeededIndexes") {
-        errors.push(FieldError::required(path, "at least one of succeededCount or succeededIndexes must be specified"));
+        errors.push(FieldError::required(
+            path,
+            "at least one of succeededCount or succeededIndexes must be specified",
+        ));
     }
     let mut total = None;
     if let Some(indexes) = rule["succeededIndexes"].as_str() {
@@ -140,7 +195,11 @@ fn validate_success_rule(rule: &Value, path: &str, completions: i64, errors: &mu
             errors.push(FieldError::too_long(&path, MAX_INDEX_TEXT_BYTES));
         }
         let ranges = indexes::parse(indexes, completions).unwrap_or_else(|error| {
-            errors.push(FieldError::invalid(&path, indexes, format!("error parsing succeededIndexes: {error}")));
+            errors.push(FieldError::invalid(
+                &path,
+                indexes,
+                format!("error parsing succeededIndexes: {error}"),
+            ));
             vec![]
         });
         total = Some(indexes::count(&ranges));
@@ -152,14 +211,20 @@ fn validate_success_rule(rule: &Value, path: &str, completions: i64, errors: &mu
             errors.push(FieldError::invalid(
                 &path,
                 count,
-                format!("must be less than or equal to {completions} (the number of specified completions)"),
+                format!(
+                    "must be less than or equal to {completions} (the number of specified \
+                     completions)"
+                ),
             ));
         }
         if let Some(total) = total.filter(|total| count > *total) {
             errors.push(FieldError::invalid(
                 &path,
                 count,
-                format!("must be less than or equal to {total} (the number of indexes in the specified succeededIndexes field)"),
+                format!(
+                    "must be less than or equal to {total} (the number of indexes in the \
+                     specified succeededIndexes field)"
+                ),
             ));
         }
     }

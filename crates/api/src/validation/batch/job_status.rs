@@ -2,14 +2,16 @@
 //!
 //! Counters and UIDs are always checked. Other rules apply only to fields that the update changes.
 
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use piecework_json::Value;
+
 use super::indexes;
 use crate::{
     status::FieldError,
-    validation::meta::fields::{int, invalid_without_value, list, non_negative, is_present, text},
+    validation::meta::fields::{int, invalid_without_value, is_present, list, non_negative, text},
 };
-use jiff::Timestamp;
-use piecework_json::Value;
-use std::collections::BTreeSet;
 
 fn condition_is(status: &Value, kind: &str, value: &str) -> bool {
     list(status, "conditions").iter().any(|c| c["type"] == kind && c["status"] == value)
@@ -27,7 +29,10 @@ fn parse_time(status: &Value, field: &str) -> Option<Timestamp> {
     text(status, field).parse().ok()
 }
 fn uncounted_pods(status: &Value) -> usize {
-    ["succeeded", "failed"].iter().map(|outcome| list(&status["uncountedTerminatedPods"], outcome).len()).sum()
+    ["succeeded", "failed"]
+        .iter()
+        .map(|outcome| list(&status["uncountedTerminatedPods"], outcome).len())
+        .sum()
 }
 
 /// The old and new status of a Job.
@@ -55,26 +60,50 @@ impl StatusUpdate<'_> {
 
 /// Validates a status update.
 pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let change = StatusUpdate { spec: &new["spec"], status: &new["status"], old_status: &old["status"] };
+    let change =
+        StatusUpdate { spec: &new["spec"], status: &new["status"], old_status: &old["status"] };
     validate_counters(change.status, errors);
     validate_completion(&change, errors);
     validate_finished(&change, errors);
     validate_indexes(&change, errors);
-    let (status, finishes) = (change.status, is_finished(change.status) != is_finished(change.old_status));
-    if is_finished(status) && (finishes || change.changed("terminating")) && number(status, "terminating") > 0 {
-        errors.push(FieldError::invalid("status.terminating", number(status, "terminating"), "terminating>0 is invalid for finished job"));
+    let (status, finishes) =
+        (change.status, is_finished(change.status) != is_finished(change.old_status));
+    if is_finished(status)
+        && (finishes || change.changed("terminating"))
+        && number(status, "terminating") > 0
+    {
+        errors.push(FieldError::invalid(
+            "status.terminating",
+            number(status, "terminating"),
+            "terminating>0 is invalid for finished job",
+        ));
     }
-    if (change.changed("ready") || change.changed("active")) && number(status, "ready") > number(status, "active") {
-        errors.push(FieldError::invalid("status.ready", number(status, "ready"), "cannot set more ready pods than active"));
+    if (change.changed("ready") || change.changed("active"))
+        && number(status, "ready") > number(status, "active")
+    {
+        errors.push(FieldError::invalid(
+            "status.ready",
+            number(status, "ready"),
+            "cannot set more ready pods than active",
+        ));
     }
     for other in ["Failed", "FailureTarget"] {
-        let touched = change.condition_changed("SuccessCriteriaMet") || change.condition_changed(other);
+        let touched =
+            change.condition_changed("SuccessCriteriaMet") || change.condition_changed(other);
         if touched && change.has_condition("SuccessCriteriaMet") && change.has_condition(other) {
-            errors.push(invalid_without_value("status.conditions", format!("cannot set SuccessCriteriaMet=True and {other}=true conditions")));
+            errors.push(invalid_without_value(
+                "status.conditions",
+                format!("cannot set SuccessCriteriaMet=True and {other}=true conditions"),
+            ));
         }
     }
-    if change.condition_changed("Complete") && is_present(change.spec, "successPolicy") && change.has_condition("Complete") && !change.has_condition("SuccessCriteriaMet") {
-        let detail = "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True";
+    if change.condition_changed("Complete")
+        && is_present(change.spec, "successPolicy")
+        && change.has_condition("Complete")
+        && !change.has_condition("SuccessCriteriaMet")
+    {
+        let detail =
+            "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True";
         errors.push(invalid_without_value("status.conditions", detail));
     }
     validate_transitions(&change, errors);
@@ -103,27 +132,46 @@ fn validate_counters(status: &Value, errors: &mut Vec<FieldError>) {
 fn validate_completion(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     let (status, complete) = (change.status, change.has_condition("Complete"));
     for other in ["Failed", "FailureTarget"] {
-        if (change.condition_changed("Complete") || change.condition_changed(other)) && complete && change.has_condition(other) {
-            errors.push(invalid_without_value("status.conditions", format!("cannot set Complete=True and {other}=true conditions")));
+        if (change.condition_changed("Complete") || change.condition_changed(other))
+            && complete
+            && change.has_condition(other)
+        {
+            errors.push(invalid_without_value(
+                "status.conditions",
+                format!("cannot set Complete=True and {other}=true conditions"),
+            ));
         }
     }
-    let invalid_time = |detail: &str| FieldError::invalid("status.completionTime", status["completionTime"].clone(), detail);
+    let invalid_time = |detail: &str| {
+        FieldError::invalid("status.completionTime", status["completionTime"].clone(), detail)
+    };
     if change.condition_changed("Complete") || change.changed("completionTime") {
         match (complete, is_present(status, "completionTime")) {
-            (false, true) => errors.push(invalid_time("cannot set completionTime when there is no Complete=True condition")),
-            (true, false) => errors.push(FieldError::required("status.completionTime", "completionTime is required for Complete jobs")),
+            (false, true) => errors.push(invalid_time(
+                "cannot set completionTime when there is no Complete=True condition",
+            )),
+            (true, false) => errors.push(FieldError::required(
+                "status.completionTime",
+                "completionTime is required for Complete jobs",
+            )),
             _ => {}
         }
     }
     if (change.changed("startTime") || change.changed("completionTime"))
-        && let (Some(start), Some(end)) = (parse_time(status, "startTime"), parse_time(status, "completionTime"))
+        && let (Some(start), Some(end)) =
+            (parse_time(status, "startTime"), parse_time(status, "completionTime"))
         && end < start
     {
         errors.push(invalid_time("must be equal to or after `startTime`"));
     }
     for (terminal, interim) in [("Failed", "FailureTarget"), ("Complete", "SuccessCriteriaMet")] {
-        if (change.condition_changed(terminal) || change.condition_changed(interim)) && change.has_condition(terminal) && !change.has_condition(interim) {
-            let detail = format!("cannot set {terminal}=True condition without the {interim}=true condition");
+        if (change.condition_changed(terminal) || change.condition_changed(interim))
+            && change.has_condition(terminal)
+            && !change.has_condition(interim)
+        {
+            let detail = format!(
+                "cannot set {terminal}=True condition without the {interim}=true condition"
+            );
             errors.push(invalid_without_value("status.conditions", detail));
         }
     }
@@ -136,16 +184,31 @@ fn validate_finished(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     }
     let finishes = !is_finished(change.old_status);
     if (finishes || change.changed("active")) && number(status, "active") > 0 {
-        errors.push(FieldError::invalid("status.active", number(status, "active"), "active>0 is invalid for finished job"));
+        errors.push(FieldError::invalid(
+            "status.active",
+            number(status, "active"),
+            "active>0 is invalid for finished job",
+        ));
     }
     // A suspended Job with zero completions finishes without starting.
-    let needs_no_start = change.spec["suspend"] == true && int(change.spec, "completions") == Some(0);
-    if (finishes || change.changed("startTime")) && !is_present(status, "startTime") && !needs_no_start {
-        errors.push(FieldError::required("status.startTime", "startTime is required for finished job"));
+    let needs_no_start =
+        change.spec["suspend"] == true && int(change.spec, "completions") == Some(0);
+    if (finishes || change.changed("startTime"))
+        && !is_present(status, "startTime")
+        && !needs_no_start
+    {
+        errors.push(FieldError::required(
+            "status.startTime",
+            "startTime is required for finished job",
+        ));
     }
     if (finishes || change.changed("uncountedTerminatedPods")) && uncounted_pods(status) > 0 {
         let value = status["uncountedTerminatedPods"].clone();
-        errors.push(FieldError::invalid("status.uncountedTerminatedPods", value, "must be empty for finished job"));
+        errors.push(FieldError::invalid(
+            "status.uncountedTerminatedPods",
+            value,
+            "must be empty for finished job",
+        ));
     }
 }
 
@@ -154,14 +217,23 @@ fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     let (completed, failed) = (text(status, "completedIndexes"), text(status, "failedIndexes"));
     let per_index = is_present(spec, "backoffLimitPerIndex");
     let completions = int(spec, "completions");
-    for (field, text, applies) in [("completedIndexes", completed, true), ("failedIndexes", failed, per_index)] {
+    for (field, text, applies) in
+        [("completedIndexes", completed, true), ("failedIndexes", failed, per_index)]
+    {
         if let Some(completions) = completions.filter(|_| applies && change.changed(field))
             && let Err(error) = indexes::parse(text, completions)
         {
-            errors.push(FieldError::invalid(format!("status.{field}"), text, format!("error parsing {field}: {error}")));
+            errors.push(FieldError::invalid(
+                format!("status.{field}"),
+                text,
+                format!("error parsing {field}: {error}"),
+            ));
         }
     }
-    if change.changed("completedIndexes") && !completed.is_empty() && spec["completionMode"] != "Indexed" {
+    if change.changed("completedIndexes")
+        && !completed.is_empty()
+        && spec["completionMode"] != "Indexed"
+    {
         let detail = "cannot set non-empty completedIndexes when non-indexed completion mode";
         errors.push(FieldError::invalid("status.completedIndexes", completed, detail));
     }
@@ -184,33 +256,72 @@ fn validate_transitions(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     let (spec, status, old_status) = (change.spec, change.status, change.old_status);
     let disabled = |kind: &str, qualifier: &str| {
         let cleared = change.had_condition(kind) && !change.has_condition(kind);
-        cleared.then(|| invalid_without_value("status.conditions", format!("cannot disable the {qualifier}{kind}=True condition")))
+        cleared.then(|| {
+            invalid_without_value(
+                "status.conditions",
+                format!("cannot disable the {qualifier}{kind}=True condition"),
+            )
+        })
     };
-    errors.extend(["Failed", "Complete", "FailureTarget"].into_iter().filter_map(|kind| disabled(kind, "terminal ")));
+    errors.extend(
+        ["Failed", "Complete", "FailureTarget"]
+            .into_iter()
+            .filter_map(|kind| disabled(kind, "terminal ")),
+    );
     let shrinks = |field: &str| number(status, field) < number(old_status, field);
     if shrinks("failed") {
-        errors.push(FieldError::invalid("status.failed", number(status, "failed"), "cannot decrease the failed counter"));
+        errors.push(FieldError::invalid(
+            "status.failed",
+            number(status, "failed"),
+            "cannot decrease the failed counter",
+        ));
     }
     // Also allow a decrease if parallelism changed again before a scale-down reached the status.
     // Otherwise the controller could never update it.
-    let was_scaled_down = || indexes::parse(text(old_status, "completedIndexes"), int(spec, "completions").unwrap_or(i64::MAX)).is_err();
-    let elastic = spec["completionMode"] == "Indexed" && (spec["completions"] == spec["parallelism"] || was_scaled_down());
+    let was_scaled_down = || {
+        indexes::parse(
+            text(old_status, "completedIndexes"),
+            int(spec, "completions").unwrap_or(i64::MAX),
+        )
+        .is_err()
+    };
+    let elastic = spec["completionMode"] == "Indexed"
+        && (spec["completions"] == spec["parallelism"] || was_scaled_down());
     if shrinks("succeeded") && !elastic {
-        errors.push(FieldError::invalid("status.succeeded", number(status, "succeeded"), "cannot decrease the succeeded counter"));
+        errors.push(FieldError::invalid(
+            "status.succeeded",
+            number(status, "succeeded"),
+            "cannot decrease the succeeded counter",
+        ));
     }
-    if is_present(old_status, "completionTime") && is_present(status, "completionTime") && change.changed("completionTime") {
-        errors.push(FieldError::invalid("status.completionTime", status["completionTime"].clone(), "field is immutable"));
+    if is_present(old_status, "completionTime")
+        && is_present(status, "completionTime")
+        && change.changed("completionTime")
+    {
+        errors.push(FieldError::invalid(
+            "status.completionTime",
+            status["completionTime"].clone(),
+            "field is immutable",
+        ));
     }
     // Resuming resets the start time (spec/jobs.md 3.1), and the controller may write both changes
     // at once.
     let resumed = change.had_condition("Suspended") && condition_is(status, "Suspended", "False");
-    if is_present(old_status, "startTime") && change.changed("startTime") && spec["suspend"] != true && !resumed {
+    if is_present(old_status, "startTime")
+        && change.changed("startTime")
+        && spec["suspend"] != true
+        && !resumed
+    {
         let detail = "field is immutable for unsuspended job once set";
         errors.push(FieldError::invalid("status.startTime", status["startTime"].clone(), detail));
     }
     errors.extend(disabled("SuccessCriteriaMet", ""));
-    if change.had_condition("Complete") && !change.had_condition("SuccessCriteriaMet") && change.has_condition("SuccessCriteriaMet") {
-        let detail = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions";
+    if change.had_condition("Complete")
+        && !change.had_condition("SuccessCriteriaMet")
+        && change.has_condition("SuccessCriteriaMet")
+    {
+        let detail =
+            "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions";
         errors.push(invalid_without_value("status.conditions", detail));
     }
 }

@@ -1,17 +1,27 @@
 //! Tests for Job status validation.
 
+use piecework_json::{Value, json};
+
 use super::job_tests::kind;
 use crate::validation::{
-    fixtures::{assert_errors, job, error_strings, with},
+    fixtures::{assert_errors, error_strings, job, with},
     status_update,
 };
-use piecework_json::{Value, json};
 
 #[test]
 fn status_update_rejects_invalid_backoff_annotation() {
-    let old = json!({"metadata": {"name": "j", "namespace": "n", "resourceVersion": "1"}, "spec": {}, "status": {}});
-    let new = with(old.clone(), &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))]);
-    let is_rejected = |new: &Value, old: &Value| error_strings(status_update(kind(), new, old)).iter().any(|text| text.contains("backoff-base"));
+    let old = json!({
+        "metadata": {"name": "j", "namespace": "n", "resourceVersion": "1"},
+        "spec": {},
+        "status": {},
+    });
+    let new =
+        with(old.clone(), &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))]);
+    let is_rejected = |new: &Value, old: &Value| {
+        error_strings(status_update(kind(), new, old))
+            .iter()
+            .any(|text| text.contains("backoff-base"))
+    };
     assert!(is_rejected(&new, &old) && !is_rejected(&new, &new));
 }
 
@@ -25,16 +35,32 @@ fn status_writes() {
         (
             "running",
             json!({}),
-            json!({"startTime": start, "active": 1, "ready": 1, "terminating": 0, "uncountedTerminatedPods": {}}),
+            json!({
+                "startTime": start,
+                "active": 1,
+                "ready": 1,
+                "terminating": 0,
+                "uncountedTerminatedPods": {},
+            }),
             vec![],
         ),
         (
             "complete",
             json!({"startTime": start}),
-            json!({"startTime": start, "completionTime": start, "succeeded": 1, "conditions": complete}),
+            json!({
+                "startTime": start,
+                "completionTime": start,
+                "succeeded": 1,
+                "conditions": complete,
+            }),
             vec![],
         ),
-        ("failed", json!({"startTime": start}), json!({"startTime": start, "failed": 1, "conditions": failed}), vec![]),
+        (
+            "failed",
+            json!({"startTime": start}),
+            json!({"startTime": start, "failed": 1, "conditions": failed}),
+            vec![],
+        ),
         (
             "negative",
             json!({}),
@@ -50,21 +76,58 @@ fn status_writes() {
                 "status.uncountedTerminatedPods.failed[0]: Duplicate value: \"a\"",
             ],
         ),
-        ("ready above active", json!({}), json!({"active": 1, "ready": 2}), vec!["status.ready: Invalid value: 2"]),
+        (
+            "ready above active",
+            json!({}),
+            json!({"active": 1, "ready": 2}),
+            vec!["status.ready: Invalid value: 2"],
+        ),
         (
             "finished with Pods",
             json!({"startTime": start}),
-            json!({"startTime": start, "active": 1, "terminating": 1, "uncountedTerminatedPods": {"failed": ["a"]}, "conditions": failed}),
-            vec!["status.active: Invalid", "status.uncountedTerminatedPods: Invalid", "status.terminating: Invalid"],
+            json!({
+                "startTime": start,
+                "active": 1,
+                "terminating": 1,
+                "uncountedTerminatedPods": {"failed": ["a"]},
+                "conditions": failed,
+            }),
+            vec![
+                "status.active: Invalid",
+                "status.uncountedTerminatedPods: Invalid",
+                "status.terminating: Invalid",
+            ],
         ),
-        ("finished without start", json!({}), json!({"conditions": failed}), vec!["status.startTime: Required"]),
-        ("complete without time", json!({}), json!({"startTime": start, "conditions": complete}), vec!["status.completionTime: Required"]),
-        ("time without complete", json!({}), json!({"startTime": start, "completionTime": start}), vec!["status.completionTime: Invalid"]),
+        (
+            "finished without start",
+            json!({}),
+            json!({"conditions": failed}),
+            vec!["status.startTime: Required"],
+        ),
+        (
+            "complete without time",
+            json!({}),
+            json!({"startTime": start, "conditions": complete}),
+            vec!["status.completionTime: Required"],
+        ),
+        (
+            "time without complete",
+            json!({}),
+            json!({"startTime": start, "completionTime": start}),
+            vec!["status.completionTime: Invalid"],
+        ),
         (
             "ends before it starts",
             json!({}),
-            json!({"startTime": start, "completionTime": "2026-11-23T16:00:00Z", "conditions": complete}),
-            vec!["status.completionTime: Invalid value: \"2026-11-23T16:00:00Z\": must be equal to or after `startTime`"],
+            json!({
+                "startTime": start,
+                "completionTime": "2026-11-23T16:00:00Z",
+                "conditions": complete,
+            }),
+            vec![
+                "status.completionTime: Invalid value: \"2026-11-23T16:00:00Z\": must be equal to \
+                 or after `startTime`",
+            ],
         ),
         (
             "failed without target",
@@ -75,13 +138,20 @@ fn status_writes() {
         (
             "complete without criteria",
             json!({}),
-            json!({"startTime": start, "completionTime": start, "conditions": [condition("Complete")]}),
+            json!({
+                "startTime": start,
+                "completionTime": start,
+                "conditions": [condition("Complete")],
+            }),
             vec!["status.conditions: Invalid"],
         ),
         (
             "both success and failure",
             json!({}),
-            json!({"startTime": start, "conditions": [condition("SuccessCriteriaMet"), condition("FailureTarget")]}),
+            json!({
+                "startTime": start,
+                "conditions": [condition("SuccessCriteriaMet"), condition("FailureTarget")],
+            }),
             vec!["status.conditions: Invalid"],
         ),
         (
@@ -89,8 +159,10 @@ fn status_writes() {
             json!({"startTime": start, "conditions": failed}),
             json!({"startTime": start, "conditions": []}),
             vec![
-                "status.conditions: Invalid value: cannot disable the terminal Failed=True condition",
-                "status.conditions: Invalid value: cannot disable the terminal FailureTarget=True condition",
+                "status.conditions: Invalid value: cannot disable the terminal Failed=True \
+                 condition",
+                "status.conditions: Invalid value: cannot disable the terminal FailureTarget=True \
+                 condition",
             ],
         ),
         (
@@ -103,30 +175,63 @@ fn status_writes() {
             "start changes",
             json!({"startTime": start}),
             json!({}),
-            vec!["status.startTime: Invalid value: null: field is immutable for unsuspended job once set"],
+            vec![
+                "status.startTime: Invalid value: null: field is immutable for unsuspended job \
+                 once set",
+            ],
         ),
         (
             "end changes",
             json!({"startTime": start, "completionTime": start, "conditions": complete}),
-            json!({"startTime": start, "completionTime": "2026-11-23T18:00:00Z", "conditions": complete}),
-            vec!["status.completionTime: Invalid value: \"2026-11-23T18:00:00Z\": field is immutable"],
+            json!({
+                "startTime": start,
+                "completionTime": "2026-11-23T18:00:00Z",
+                "conditions": complete,
+            }),
+            vec![
+                "status.completionTime: Invalid value: \"2026-11-23T18:00:00Z\": field is \
+                 immutable",
+            ],
         ),
         (
             "start changes with the resumption",
             json!({"startTime": start, "conditions": [condition("Suspended")]}),
-            json!({"startTime": "2026-11-23T18:00:00Z", "conditions": [{"type": "Suspended", "status": "False"}]}),
+            json!({
+                "startTime": "2026-11-23T18:00:00Z",
+                "conditions": [{"type": "Suspended", "status": "False"}],
+            }),
             vec![],
         ),
-        ("indexes of a plain Job", json!({}), json!({"completedIndexes": "0"}), vec!["status.completedIndexes: Invalid"]),
+        (
+            "indexes of a plain Job",
+            json!({}),
+            json!({"completedIndexes": "0"}),
+            vec!["status.completedIndexes: Invalid"],
+        ),
         (
             "malformed indexes",
             json!({}),
             json!({"completedIndexes": "x"}),
             vec!["status.completedIndexes: Invalid", "status.completedIndexes: Invalid"],
         ),
-        ("failed indexes", json!({}), json!({"failedIndexes": ""}), vec!["status.failedIndexes: Invalid"]),
-        ("an old inconsistency", json!({"active": 1, "ready": 2}), json!({"active": 1, "ready": 2, "failed": 1}), vec![]),
-        ("other conditions", json!({}), json!({"conditions": [{"type": "Mine", "status": "True"}]}), vec![]),
+        (
+            "failed indexes",
+            json!({}),
+            json!({"failedIndexes": ""}),
+            vec!["status.failedIndexes: Invalid"],
+        ),
+        (
+            "an old inconsistency",
+            json!({"active": 1, "ready": 2}),
+            json!({"active": 1, "ready": 2, "failed": 1}),
+            vec![],
+        ),
+        (
+            "other conditions",
+            json!({}),
+            json!({"conditions": [{"type": "Mine", "status": "True"}]}),
+            vec![],
+        ),
     ];
     for (case, before, after, expected) in rows {
         let (old, new) = (with(job(), &[("/status", before)]), with(job(), &[("/status", after)]));
@@ -135,14 +240,24 @@ fn status_writes() {
     /// (case, completions, parallelism, old status, new status, expected error prefixes)
     type Row = (&'static str, i32, i32, Value, Value, Vec<&'static str>);
     let rows: Vec<Row> = vec![
-        ("scaled down", 3, 3, json!({"completedIndexes": "0,4", "succeeded": 2}), json!({"completedIndexes": "0", "succeeded": 1}), vec![]),
+        (
+            "scaled down",
+            3,
+            3,
+            json!({"completedIndexes": "0,4", "succeeded": 2}),
+            json!({"completedIndexes": "0", "succeeded": 1}),
+            vec![],
+        ),
         (
             "overlap beyond the present completions",
             2,
             2,
             json!({"completedIndexes": "0,4", "succeeded": 2}),
             json!({"completedIndexes": "0,4", "failedIndexes": "0", "succeeded": 2}),
-            vec!["status.failedIndexes: Invalid value: \"0\": failedIndexes and completedIndexes overlap at index: 0"],
+            vec![
+                "status.failedIndexes: Invalid value: \"0\": failedIndexes and completedIndexes \
+                 overlap at index: 0",
+            ],
         ),
         (
             "scaled down, then less parallelism",
@@ -169,7 +284,14 @@ fn status_writes() {
             vec!["status.failedIndexes: Invalid"],
         ),
         ("failed indexes", 5, 1, json!({}), json!({"failedIndexes": ""}), vec![]),
-        ("above the limit", 5, 1, json!({}), json!({"completedIndexes": "5"}), vec!["status.completedIndexes: Invalid"]),
+        (
+            "above the limit",
+            5,
+            1,
+            json!({}),
+            json!({"completedIndexes": "5"}),
+            vec!["status.completedIndexes: Invalid"],
+        ),
     ];
     for (case, completions, parallelism, before, after, expected) in rows {
         let spec = [
@@ -179,12 +301,18 @@ fn status_writes() {
             ("/spec/backoffLimitPerIndex", json!(1)),
         ];
         let indexed = with(job(), &spec);
-        let (old, new) = (with(indexed.clone(), &[("/status", before)]), with(indexed, &[("/status", after)]));
+        let (old, new) =
+            (with(indexed.clone(), &[("/status", before)]), with(indexed, &[("/status", after)]));
         assert_errors(error_strings(status_update(kind(), &new, &old)), &expected, case);
     }
-    let suspended = with(job(), &[("/spec/suspend", json!(true)), ("/status", json!({"startTime": start}))]);
+    let suspended =
+        with(job(), &[("/spec/suspend", json!(true)), ("/status", json!({"startTime": start}))]);
     assert_errors(
-        error_strings(status_update(kind(), &with(suspended.clone(), &[("/status", json!({}))]), &suspended)),
+        error_strings(status_update(
+            kind(),
+            &with(suspended.clone(), &[("/status", json!({}))]),
+            &suspended,
+        )),
         &[],
         "suspend clears startTime",
     );

@@ -8,8 +8,9 @@ mod job_policies;
 mod job_status;
 mod job_update;
 
-use crate::status::FieldError;
 use piecework_json::Value;
+
+use crate::status::FieldError;
 
 /// Validates a new or updated Job (spec/jobs.md 2.5, 2.6).
 pub fn validate_job(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
@@ -33,7 +34,11 @@ pub fn validate_job_status(new: &Value, old: &Value, errors: &mut Vec<FieldError
 /// Validates a new or updated CronJob (spec/jobs.md 7.1).
 pub fn validate_cron_job(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     cron_job::validate_spec(new, old, errors);
-    backoff_curve::validate_annotations(&new["spec"]["jobTemplate"]["metadata"], "spec.jobTemplate.metadata", errors);
+    backoff_curve::validate_annotations(
+        &new["spec"]["jobTemplate"]["metadata"],
+        "spec.jobTemplate.metadata",
+        errors,
+    );
 }
 
 /// Validates a write to a CronJob's `/status`, which can also change annotations.

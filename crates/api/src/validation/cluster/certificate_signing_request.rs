@@ -1,14 +1,15 @@
 //! Validates `certificates.k8s.io/v1` CertificateSigningRequests.
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use piecework_json::Value;
 use std::collections::BTreeSet;
 
+use base64::{Engine, engine::general_purpose::STANDARD};
+use piecework_json::Value;
+
 use crate::{
-    certificates::{MIN_EXPIRATION_SECONDS, LEGACY, Request},
+    certificates::{LEGACY, MIN_EXPIRATION_SECONDS, Request},
     names,
     status::FieldError,
-    validation::meta::fields::{int, list, find_duplicates, text},
+    validation::meta::fields::{find_duplicates, int, list, text},
 };
 
 /// Supported key usages, in the order shown in errors.
@@ -44,7 +45,11 @@ const DECISIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 pub fn validate(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &request["spec"];
     if let Err(detail) = Request::parse(&decode_string(&spec["request"]).unwrap_or_default()) {
-        errors.push(FieldError::invalid("spec.request", spec["request"].clone(), detail.to_string()));
+        errors.push(FieldError::invalid(
+            "spec.request",
+            spec["request"].clone(),
+            detail.to_string(),
+        ));
     }
     let usages = list(spec, "usages");
     if usages.is_empty() {
@@ -52,7 +57,11 @@ pub fn validate(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldErro
     }
     for (index, usage) in usages.iter().enumerate() {
         if !usage.as_str().is_some_and(|usage| USAGES.contains(&usage)) {
-            errors.push(FieldError::not_supported(format!("spec.usages[{index}]"), usage.as_str().unwrap_or_default(), USAGES));
+            errors.push(FieldError::not_supported(
+                format!("spec.usages[{index}]"),
+                usage.as_str().unwrap_or_default(),
+                USAGES,
+            ));
         }
     }
     for (index, usage) in find_duplicates(usages) {
@@ -61,10 +70,18 @@ pub fn validate(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldErro
     if text(spec, "signerName") != LEGACY {
         validate_signer_name(text(spec, "signerName"), errors);
     } else if old.is_none() {
-        errors.push(FieldError::invalid("spec.signerName", LEGACY, "the legacy signerName is not allowed via this API version"));
+        errors.push(FieldError::invalid(
+            "spec.signerName",
+            LEGACY,
+            "the legacy signerName is not allowed via this API version",
+        ));
     }
-    if let Some(seconds) = int(spec, "expirationSeconds").filter(|seconds| *seconds < MIN_EXPIRATION_SECONDS) {
-        let detail = format!("may not specify a duration less than {MIN_EXPIRATION_SECONDS} seconds (10 minutes)");
+    if let Some(seconds) =
+        int(spec, "expirationSeconds").filter(|seconds| *seconds < MIN_EXPIRATION_SECONDS)
+    {
+        let detail = format!(
+            "may not specify a duration less than {MIN_EXPIRATION_SECONDS} seconds (10 minutes)"
+        );
         errors.push(FieldError::invalid("spec.expirationSeconds", seconds, detail));
     }
     validate_conditions(request, errors);
@@ -78,7 +95,11 @@ fn validate_signer_name(name: &str, errors: &mut Vec<FieldError>) {
         return errors.push(FieldError::required(PATH, ""));
     }
     if name.len() > MAX_LENGTH {
-        return errors.push(FieldError::invalid(PATH, name, format!("must be no more than {MAX_LENGTH} characters")));
+        return errors.push(FieldError::invalid(
+            PATH,
+            name,
+            format!("must be no more than {MAX_LENGTH} characters"),
+        ));
     }
     let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
         return errors.push(FieldError::invalid(
@@ -87,12 +108,24 @@ fn validate_signer_name(name: &str, errors: &mut Vec<FieldError>) {
             "must be a fully qualified domain and path of the form 'example.com/signer-name'",
         ));
     };
-    errors.extend(names::dns_subdomain(domain).into_iter().map(|detail| FieldError::invalid(PATH, domain, detail)));
+    errors.extend(
+        names::dns_subdomain(domain)
+            .into_iter()
+            .map(|detail| FieldError::invalid(PATH, domain, detail)),
+    );
     if !domain.contains('.') {
-        errors.push(FieldError::invalid(PATH, name, "should be a domain with at least two segments separated by dots"));
+        errors.push(FieldError::invalid(
+            PATH,
+            name,
+            "should be a domain with at least two segments separated by dots",
+        ));
     }
     for part in path.split('.') {
-        errors.extend(names::dns_subdomain(part).into_iter().map(|detail| FieldError::invalid(PATH, path, detail)));
+        errors.extend(
+            names::dns_subdomain(part)
+                .into_iter()
+                .map(|detail| FieldError::invalid(PATH, path, detail)),
+        );
     }
 }
 
@@ -110,10 +143,20 @@ fn validate_conditions(request: &Value, errors: &mut Vec<FieldError>) {
         } else if DECISIONS.contains(&kind) && value != "True" {
             errors.push(FieldError::not_supported(format!("{path}.status"), value, &["True"]));
         } else if !["True", "False", "Unknown"].contains(&value) {
-            errors.push(FieldError::not_supported(format!("{path}.status"), value, &["False", "True", "Unknown"]));
+            errors.push(FieldError::not_supported(
+                format!("{path}.status"),
+                value,
+                &["False", "True", "Unknown"],
+            ));
         }
-        if (kind == "Approved" && seen.contains(&"Denied")) || (kind == "Denied" && seen.contains(&"Approved")) {
-            errors.push(FieldError::invalid(format!("{path}.type"), kind, "Approved and Denied conditions are mutually exclusive"));
+        if (kind == "Approved" && seen.contains(&"Denied"))
+            || (kind == "Denied" && seen.contains(&"Approved"))
+        {
+            errors.push(FieldError::invalid(
+                format!("{path}.type"),
+                kind,
+                "Approved and Denied conditions are mutually exclusive",
+            ));
         }
         if !seen.insert(kind) {
             errors.push(FieldError::duplicate(format!("{path}.type"), kind));
@@ -126,11 +169,17 @@ pub fn validate_approval(new: &Value, old: &Value, errors: &mut Vec<FieldError>)
     validate_conditions(new, errors);
     for kind in DECISIONS {
         if find_condition(old, kind).is_some() && find_condition(new, kind).is_none() {
-            errors.push(FieldError::forbidden("status.conditions", format!("updates may not remove a condition of type {kind:?}")));
+            errors.push(FieldError::forbidden(
+                "status.conditions",
+                format!("updates may not remove a condition of type {kind:?}"),
+            ));
         }
     }
     if find_condition(new, "Failed").is_some() && find_condition(old, "Failed").is_none() {
-        errors.push(FieldError::forbidden("status.conditions", "updates may not add a condition of type \"Failed\""));
+        errors.push(FieldError::forbidden(
+            "status.conditions",
+            "updates may not add a condition of type \"Failed\"",
+        ));
     }
 }
 
@@ -140,22 +189,36 @@ pub fn validate_status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     for kind in ["Approved", "Denied"] {
         match (find_condition(old, kind), find_condition(new, kind)) {
             (None, Some(_)) => {
-                errors.push(FieldError::forbidden("status.conditions", format!("updates may not add a condition of type {kind:?}")));
+                errors.push(FieldError::forbidden(
+                    "status.conditions",
+                    format!("updates may not add a condition of type {kind:?}"),
+                ));
             }
             (Some(_), None) => {
-                errors.push(FieldError::forbidden("status.conditions", format!("updates may not remove a condition of type {kind:?}")));
+                errors.push(FieldError::forbidden(
+                    "status.conditions",
+                    format!("updates may not remove a condition of type {kind:?}"),
+                ));
             }
             _ => {}
         }
     }
     if find_condition(old, "Failed").is_some() && find_condition(new, "Failed").is_none() {
-        errors.push(FieldError::forbidden("status.conditions", "updates may not remove a condition of type \"Failed\""));
+        errors.push(FieldError::forbidden(
+            "status.conditions",
+            "updates may not remove a condition of type \"Failed\"",
+        ));
     }
-    let certificate = |request: &Value| decode_string(&request["status"]["certificate"]).unwrap_or_default();
+    let certificate =
+        |request: &Value| decode_string(&request["status"]["certificate"]).unwrap_or_default();
     let (before, after) = (certificate(old), certificate(new));
     if !before.is_empty() && before != after {
-        errors.push(FieldError::forbidden("status.certificate", "updates may not modify existing certificate content"));
-    } else if before != after && !after.is_empty() && !after.contains("-----BEGIN CERTIFICATE-----") {
+        errors.push(FieldError::forbidden(
+            "status.certificate",
+            "updates may not modify existing certificate content",
+        ));
+    } else if before != after && !after.is_empty() && !after.contains("-----BEGIN CERTIFICATE-----")
+    {
         let detail = "must contain at least one CERTIFICATE PEM block";
         errors.push(FieldError::invalid("status.certificate", "<certificate data>", detail));
     }
@@ -179,7 +242,13 @@ mod tests {
 
     fn request(spec: Value) -> Value {
         let pem = STANDARD.encode(include_str!("../../certificates/request_from_openssl.pem"));
-        let mut object = json!({"spec": {"request": pem, "signerName": "kubernetes.io/kubelet-serving", "usages": ["digital signature", "server auth"]}});
+        let mut object = json!({
+            "spec": {
+                "request": pem,
+                "signerName": "kubernetes.io/kubelet-serving",
+                "usages": ["digital signature", "server auth"],
+            },
+        });
         object["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         object
     }
@@ -195,7 +264,10 @@ mod tests {
             (json!({"expirationSeconds": 600}), &[]),
             (json!({"expirationSeconds": 599}), &["spec.expirationSeconds"]),
             (json!({"usages": []}), &["spec.usages"]),
-            (json!({"usages": ["client auth", "client auth", "x"]}), &["spec.usages[2]", "spec.usages[1]"]),
+            (
+                json!({"usages": ["client auth", "client auth", "x"]}),
+                &["spec.usages[2]", "spec.usages[1]"],
+            ),
             (json!({"signerName": LEGACY}), &["spec.signerName"]),
             (json!({"signerName": null}), &["spec.signerName"]),
             (json!({"signerName": "plain"}), &["spec.signerName"]),
@@ -212,8 +284,11 @@ mod tests {
     #[test]
     fn decisions_are_immutable() {
         let with = |kinds: &[&str], certificate: &str| {
-            let conditions: Vec<Value> = kinds.iter().map(|kind| json!({"type": kind, "status": "True"})).collect();
-            json!({"status": {"conditions": conditions, "certificate": STANDARD.encode(certificate)}})
+            let conditions: Vec<Value> =
+                kinds.iter().map(|kind| json!({"type": kind, "status": "True"})).collect();
+            json!({
+                "status": {"conditions": conditions, "certificate": STANDARD.encode(certificate)},
+            })
         };
         let certificate = "-----BEGIN CERTIFICATE-----\n";
         // (old conditions, new conditions, old certificate, new certificate, approval errors,
@@ -233,7 +308,11 @@ mod tests {
             let (mut by_approver, mut by_signer) = (vec![], vec![]);
             validate_approval(&new, &old, &mut by_approver);
             validate_status(&new, &old, &mut by_signer);
-            assert_eq!((by_approver.len(), by_signer.len()), (approval, status), "{before:?} -> {after:?}: {by_approver:?} {by_signer:?}");
+            assert_eq!(
+                (by_approver.len(), by_signer.len()),
+                (approval, status),
+                "{before:?} -> {after:?}: {by_approver:?} {by_signer:?}"
+            );
         }
     }
 }

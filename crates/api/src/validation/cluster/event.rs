@@ -3,6 +3,8 @@
 //! As upstream, errors use the core field names, and core Events without `eventTime` are checked
 //! leniently for legacy recorders.
 
+use piecework_json::{Value, json};
+
 use crate::{
     events, meta, names,
     status::FieldError,
@@ -11,7 +13,6 @@ use crate::{
         metadata::IMMUTABLE,
     },
 };
-use piecework_json::{Value, json};
 
 /// Maximum length of `reason`, `action` and `reportingInstance` (API reference, Event).
 const MAX_FIELD_BYTES: usize = 128;
@@ -36,7 +37,8 @@ const IMMUTABLE_FIELDS: &[&str] = &[
 
 /// Applies the rules for all Events, given in core form.
 pub fn validate_core(event: &Value, errors: &mut Vec<FieldError>) {
-    let (namespace, object_namespace) = (meta::namespace(event), text(&event["involvedObject"], "namespace"));
+    let (namespace, object_namespace) =
+        (meta::namespace(event), text(&event["involvedObject"], "namespace"));
     let has_event_time = is_present(event, "eventTime");
     // Events about cluster-scoped objects belong in `default`.
     let namespace_matches = match object_namespace {
@@ -44,7 +46,11 @@ pub fn validate_core(event: &Value, errors: &mut Vec<FieldError>) {
         object_namespace => has_event_time || object_namespace == namespace,
     };
     if !namespace_matches {
-        errors.push(FieldError::invalid("involvedObject.namespace", object_namespace, "does not match event.namespace"));
+        errors.push(FieldError::invalid(
+            "involvedObject.namespace",
+            object_namespace,
+            "does not match event.namespace",
+        ));
     }
     if !has_event_time {
         return;
@@ -53,7 +59,11 @@ pub fn validate_core(event: &Value, errors: &mut Vec<FieldError>) {
     if reporter.is_empty() {
         errors.push(FieldError::required("reportingController", ""));
     }
-    errors.extend(names::qualified_name(reporter).into_iter().map(|message| FieldError::invalid("reportingController", reporter, message)));
+    errors.extend(
+        names::qualified_name(reporter)
+            .into_iter()
+            .map(|message| FieldError::invalid("reportingController", reporter, message)),
+    );
     for field in ["reportingInstance", "action", "reason"] {
         if text(event, field).is_empty() {
             errors.push(FieldError::required(field, ""));
@@ -76,7 +86,9 @@ pub fn validate_events_v1(event: &Value, old: Option<&Value>, errors: &mut Vec<F
         validate_series(event, errors);
     }
     // Typed clients omit empty values.
-    let unset = |value: &Value| value.is_null() || *value == json!("") || *value == json!(0) || *value == json!({});
+    let unset = |value: &Value| {
+        value.is_null() || *value == json!("") || *value == json!(0) || *value == json!({})
+    };
     for field in IMMUTABLE_FIELDS {
         let stored = if *field == "reportingController" { "reportingComponent" } else { field };
         if event[stored] != old[stored] && !(unset(&event[stored]) && unset(&old[stored])) {
@@ -100,7 +112,11 @@ fn validate_new_event(event: &Value, errors: &mut Vec<FieldError>) {
         (int(event, "count").is_some_and(|count| count != 0), "count"),
         (!text(source, "component").is_empty() || !text(source, "host").is_empty(), "source"),
     ];
-    errors.extend(set.into_iter().filter(|(set, _)| *set).map(|(_, field)| FieldError::invalid(field, "", "needs to be unset")));
+    errors.extend(
+        set.into_iter()
+            .filter(|(set, _)| *set)
+            .map(|(_, field)| FieldError::invalid(field, "", "needs to be unset")),
+    );
 }
 
 fn validate_series(event: &Value, errors: &mut Vec<FieldError>) {
@@ -118,6 +134,10 @@ fn validate_series(event: &Value, errors: &mut Vec<FieldError>) {
 
 fn validate_length(event: &Value, field: &str, max_length: usize, errors: &mut Vec<FieldError>) {
     if text(event, field).len() > max_length {
-        errors.push(FieldError::invalid(field, "", format!("can have at most {max_length} characters")));
+        errors.push(FieldError::invalid(
+            field,
+            "",
+            format!("can have at most {max_length} characters"),
+        ));
     }
 }

@@ -1,8 +1,10 @@
 //! Field accessors and generic checks. Absent, null and mistyped fields read as empty.
 
-use crate::status::{FieldError, FieldErrorKind};
-use piecework_json::{Map, Text, Value};
 use std::collections::BTreeSet;
+
+use piecework_json::{Map, Text, Value};
+
+use crate::status::{FieldError, FieldErrorKind};
 
 /// Returns a string field, or `""` if absent.
 pub fn text<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -42,18 +44,40 @@ pub fn non_negative(object: &Value, path: &str, field: &str, errors: &mut Vec<Fi
 
 /// Creates an `Invalid` error that does not show the value.
 pub fn invalid_without_value(path: impl Into<String>, detail: impl Into<String>) -> FieldError {
-    FieldError { kind: FieldErrorKind::Invalid, path: path.into(), value: None, detail: detail.into() }
+    FieldError {
+        kind: FieldErrorKind::Invalid,
+        path: path.into(),
+        value: None,
+        detail: detail.into(),
+    }
 }
 
 /// Reports a number outside `low..=high`.
-pub fn in_range(object: &Value, path: &str, field: &str, low: i64, high: i64, errors: &mut Vec<FieldError>) {
+pub fn in_range(
+    object: &Value,
+    path: &str,
+    field: &str,
+    low: i64,
+    high: i64,
+    errors: &mut Vec<FieldError>,
+) {
     if let Some(number) = int(object, field).filter(|n| !(low..=high).contains(n)) {
-        errors.push(FieldError::invalid(format!("{path}.{field}"), number, format!("must be between {low} and {high}, inclusive")));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            number,
+            format!("must be between {low} and {high}, inclusive"),
+        ));
     }
 }
 
 /// Reports a non-empty string that is not in `allowed`.
-pub fn one_of(object: &Value, path: &str, field: &str, allowed: &[&str], errors: &mut Vec<FieldError>) {
+pub fn one_of(
+    object: &Value,
+    path: &str,
+    field: &str,
+    allowed: &[&str],
+    errors: &mut Vec<FieldError>,
+) {
     let value = text(object, field);
     if !value.is_empty() && !allowed.contains(&value) {
         let path = if path.is_empty() { field.to_owned() } else { format!("{path}.{field}") };
@@ -62,7 +86,13 @@ pub fn one_of(object: &Value, path: &str, field: &str, allowed: &[&str], errors:
 }
 
 /// Like `one_of`, but also rejects the empty string.
-pub fn one_of_strict(object: &Value, path: &str, field: &str, allowed: &[&str], errors: &mut Vec<FieldError>) {
+pub fn one_of_strict(
+    object: &Value,
+    path: &str,
+    field: &str,
+    allowed: &[&str],
+    errors: &mut Vec<FieldError>,
+) {
     if object[field] == "" {
         errors.push(FieldError::not_supported(format!("{path}.{field}"), "", allowed));
     }
@@ -70,9 +100,19 @@ pub fn one_of_strict(object: &Value, path: &str, field: &str, allowed: &[&str], 
 }
 
 /// Reports each message that `rule` returns for a non-empty string field.
-pub fn check_format(object: &Value, path: &str, field: &str, rule: fn(&str) -> Vec<String>, errors: &mut Vec<FieldError>) {
+pub fn check_format(
+    object: &Value,
+    path: &str,
+    field: &str,
+    rule: fn(&str) -> Vec<String>,
+    errors: &mut Vec<FieldError>,
+) {
     let value = text(object, field);
     if !value.is_empty() {
-        errors.extend(rule(value).into_iter().map(|message| FieldError::invalid(format!("{path}.{field}"), value, message)));
+        errors.extend(
+            rule(value)
+                .into_iter()
+                .map(|message| FieldError::invalid(format!("{path}.{field}"), value, message)),
+        );
     }
 }

@@ -18,7 +18,8 @@ pub fn port_name(text: &str) -> Vec<String> {
         errors.push(too_long(MAX_PORT_NAME_BYTES));
     }
     if text.is_empty() || !text.bytes().all(is_allowed) {
-        errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
+        errors
+            .push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".into());
     }
     if !text.bytes().any(|byte| byte.is_ascii_lowercase()) {
         errors.push("must contain at least one letter (a-z)".into());
@@ -38,7 +39,8 @@ pub fn header_name(text: &str) -> Vec<String> {
         return vec![];
     }
     vec![
-        "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')"
+        "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. \
+         'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')"
             .into(),
     ]
 }
@@ -48,8 +50,10 @@ pub fn search_domain(text: &str) -> Vec<String> {
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_valid_label = |part: &str| {
         let bytes = part.strip_prefix('_').unwrap_or(part).as_bytes();
-        matches!((bytes.first(), bytes.last()), (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last))
-            && bytes.iter().all(|byte| is_alphanumeric(*byte) || matches!(byte, b'-' | b'_'))
+        matches!(
+            (bytes.first(), bytes.last()),
+            (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last)
+        ) && bytes.iter().all(|byte| is_alphanumeric(*byte) || matches!(byte, b'-' | b'_'))
     };
     let mut errors = vec![];
     if text.len() > MAX_SUBDOMAIN_BYTES {
@@ -57,8 +61,9 @@ pub fn search_domain(text: &str) -> Vec<String> {
     }
     if !text.split('.').all(is_valid_label) {
         errors.push(
-            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an \
-             alphanumeric character (e.g. 'example.com', regex used for validation is \
+            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, \
+             '_', '-' or '.', and must start and end with an alphanumeric character (e.g. \
+             'example.com', regex used for validation is \
              '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')"
                 .into(),
         );
@@ -74,9 +79,23 @@ mod tests {
     fn reports_each_violated_rule() {
         type Rule = fn(&str) -> Vec<String>;
         let rows: &[(Rule, &[(&str, usize)])] = &[
-            (port_name, &[("web", 0), ("h2-c", 0), ("", 2), ("80", 1), ("UP", 2), ("-a--b", 2), ("sixteen-letters-", 2)]),
+            (
+                port_name,
+                &[
+                    ("web", 0),
+                    ("h2-c", 0),
+                    ("", 2),
+                    ("80", 1),
+                    ("UP", 2),
+                    ("-a--b", 2),
+                    ("sixteen-letters-", 2),
+                ],
+            ),
             (header_name, &[("X-Custom", 0), ("", 1), ("a b", 1), ("a_b", 1)]),
-            (search_domain, &[("a.b", 0), ("_tcp.b", 0), ("a_b", 0), ("", 1), ("a..b", 1), ("-a", 1), ("A", 1)]),
+            (
+                search_domain,
+                &[("a.b", 0), ("_tcp.b", 0), ("a_b", 0), ("", 1), ("a..b", 1), ("-a", 1), ("A", 1)],
+            ),
         ];
         for (rule, cases) in rows {
             for (text, count) in *cases {

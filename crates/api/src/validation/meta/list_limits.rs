@@ -37,7 +37,9 @@ const LIMITS: [(&str, &str, usize); 9] = [
 /// stays valid as long as that count does not grow.
 pub fn check_list_limits(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<FieldError> {
     if old.is_some_and(|old| {
-        new["spec"].is_object() && old["spec"] == new["spec"] && old["metadata"]["ownerReferences"] == new["metadata"]["ownerReferences"]
+        new["spec"].is_object()
+            && old["spec"] == new["spec"]
+            && old["metadata"]["ownerReferences"] == new["metadata"]["ownerReferences"]
     }) {
         return None;
     }
@@ -46,13 +48,18 @@ pub fn check_list_limits(kind: &Kind, new: &Value, old: Option<&Value>) -> Optio
     }
     let types = |object: &Value| {
         let mut definitions = Vec::new();
-        schema::definition(kind.definition).into_iter().for_each(|definition| collect(definition, object, &mut definitions));
+        schema::definition(kind.definition)
+            .into_iter()
+            .for_each(|definition| collect(definition, object, &mut definitions));
         definitions
     };
-    let count = |types: &[&Definition], name: &str| types.iter().filter(|definition| definition.short_name() == name).count();
+    let count = |types: &[&Definition], name: &str| {
+        types.iter().filter(|definition| definition.short_name() == name).count()
+    };
     let current = types(new);
     LIMITS.iter().filter(|(_, _, max)| current.len() > *max).find_map(|(name, field, max)| {
-        let (current, before) = (count(&current, name), old.map_or(0, |old| count(&types(old), name)));
+        let (current, before) =
+            (count(&current, name), old.map_or(0, |old| count(&types(old), name)));
         (current > before.max(*max)).then(|| FieldError::too_many(*field, current, *max))
     })
 }
@@ -66,9 +73,18 @@ fn count_objects(value: &Value) -> usize {
     }
 }
 
-fn collect(definition: &'static Definition, object: &Value, definitions: &mut Vec<&'static Definition>) {
+fn collect(
+    definition: &'static Definition,
+    object: &Value,
+    definitions: &mut Vec<&'static Definition>,
+) {
     definitions.push(definition);
-    for (name, value) in object.as_object().into_iter().flatten().filter(|(_, value)| value.is_object() || value.is_array()) {
+    for (name, value) in object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, value)| value.is_object() || value.is_array())
+    {
         match (definition.field(name).map(|field| &field.field_type), value) {
             (Some(Type::Object(id)), _) => collect(id.get(), value, definitions),
             (Some(Type::List(element)), Value::Array(items)) => {
@@ -90,19 +106,36 @@ mod tests {
     #[test]
     fn limits_name_existing_types() {
         for (name, _, _) in LIMITS {
-            assert!(schema::definitions().iter().any(|definition| definition.short_name() == name), "{name}");
+            assert!(
+                schema::definitions().iter().any(|definition| definition.short_name() == name),
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn rejects_only_growth_beyond_limit() {
-        let job =
-            |count: usize| json!({"spec": {"template": {"spec": {"initContainers": [{}], "containers": vec![json!({}); count - 1]}}}});
+        let job = |count: usize| {
+            json!({
+                "spec": {
+                    "template": {
+                        "spec": {"initContainers": [{}], "containers": vec![json!({}); count - 1]},
+                    },
+                },
+            })
+        };
         let (kind, max) = (crate::kinds::by_kind("batch/v1", "Job").unwrap(), MAX_CONTAINERS);
-        for (current, before, rejected) in
-            [(max, None, false), (max + 1, None, true), (max + 1, Some(max + 2), false), (max + 2, Some(max + 1), true)]
-        {
-            assert_eq!(check_list_limits(kind, &job(current), before.map(job).as_ref()).is_some(), rejected, "{current} {before:?}");
+        for (current, before, rejected) in [
+            (max, None, false),
+            (max + 1, None, true),
+            (max + 1, Some(max + 2), false),
+            (max + 2, Some(max + 1), true),
+        ] {
+            assert_eq!(
+                check_list_limits(kind, &job(current), before.map(job).as_ref()).is_some(),
+                rejected,
+                "{current} {before:?}"
+            );
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Validates object metadata: names, labels, annotations, finalizers, owner references and
 //! immutable fields (spec/api.md 6.1).
 
-use super::fields::{entries, list, text};
-use crate::{kind::Kind, meta, names, status::FieldError};
-use piecework_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
+use piecework_json::{Map, Value, json};
+
+use super::fields::{entries, list, text};
+use crate::{kind::Kind, meta, names, status::FieldError};
+
 /// Fields of an owner reference in the order of upstream's type.
-const OWNER_ORDER: &[&str] = &["apiVersion", "kind", "name", "uid", "controller", "blockOwnerDeletion"];
+const OWNER_ORDER: &[&str] =
+    &["apiVersion", "kind", "name", "uid", "controller", "blockOwnerDeletion"];
 
 /// Maximum total size of annotation keys and values.
 pub const MAX_ANNOTATIONS_BYTES: usize = 256 * 1024;
@@ -20,7 +23,9 @@ pub const IMMUTABLE: &str = "field is immutable";
 /// Validates metadata, skipping fields that are unchanged from `old`.
 pub fn validate(kind: &Kind, object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let (metadata, before) = (&object["metadata"], old.map(|old| &old["metadata"]));
-    let is_new = |fields: &[&str]| before.is_none_or(|before| fields.iter().any(|field| metadata[field] != before[field]));
+    let is_new = |fields: &[&str]| {
+        before.is_none_or(|before| fields.iter().any(|field| metadata[field] != before[field]))
+    };
     if is_new(&["name", "generateName", "namespace"]) {
         validate_identity(kind, object, errors);
     }
@@ -46,21 +51,35 @@ fn validate_identity(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) 
             probe.pop();
             probe.push('a');
         }
-        errors.extend(name_rule(&probe).into_iter().map(|message| FieldError::invalid("metadata.generateName", base, message)));
+        errors.extend(
+            name_rule(&probe)
+                .into_iter()
+                .map(|message| FieldError::invalid("metadata.generateName", base, message)),
+        );
     }
     if name.is_empty() {
         errors.push(FieldError::required("metadata.name", "name or generateName is required"));
     } else {
-        errors.extend(name_rule(name).into_iter().map(|message| FieldError::invalid("metadata.name", name, message)));
+        errors.extend(
+            name_rule(name)
+                .into_iter()
+                .map(|message| FieldError::invalid("metadata.name", name, message)),
+        );
     }
     let namespace = meta::namespace(object);
     match (kind.namespaced(), namespace) {
         (true, "") => errors.push(FieldError::required("metadata.namespace", "")),
         (true, _) => {
-            errors.extend(names::dns_label(namespace).into_iter().map(|message| FieldError::invalid("metadata.namespace", namespace, message)));
+            errors.extend(
+                names::dns_label(namespace)
+                    .into_iter()
+                    .map(|message| FieldError::invalid("metadata.namespace", namespace, message)),
+            );
         }
         (false, "") => {}
-        (false, _) => errors.push(FieldError::forbidden("metadata.namespace", "not allowed on this type")),
+        (false, _) => {
+            errors.push(FieldError::forbidden("metadata.namespace", "not allowed on this type"))
+        }
     }
 }
 
@@ -74,7 +93,11 @@ pub fn validate_labels_and_annotations(metadata: &Value, path: &str, errors: &mu
     let mut bytes = 0;
     for (key, value) in entries(annotations) {
         // Annotation keys may be upper case anywhere, also in the prefix.
-        errors.extend(names::qualified_name(&key.to_lowercase()).into_iter().map(|message| FieldError::invalid(&path, key.as_str(), message)));
+        errors.extend(
+            names::qualified_name(&key.to_lowercase())
+                .into_iter()
+                .map(|message| FieldError::invalid(&path, key.as_str(), message)),
+        );
         bytes += key.len() + value.as_str().map_or(0, str::len);
     }
     if bytes > MAX_ANNOTATIONS_BYTES {
@@ -85,9 +108,17 @@ pub fn validate_labels_and_annotations(metadata: &Value, path: &str, errors: &mu
 /// Validates label keys and values.
 pub fn validate_labels(labels: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (key, value) in entries(labels) {
-        errors.extend(names::qualified_name(key).into_iter().map(|message| FieldError::invalid(path, key.as_str(), message)));
+        errors.extend(
+            names::qualified_name(key)
+                .into_iter()
+                .map(|message| FieldError::invalid(path, key.as_str(), message)),
+        );
         let value = value.as_str().unwrap_or_default();
-        errors.extend(names::label_value(value).into_iter().map(|message| FieldError::invalid(path, value, message)));
+        errors.extend(
+            names::label_value(value)
+                .into_iter()
+                .map(|message| FieldError::invalid(path, value, message)),
+        );
     }
 }
 
@@ -100,14 +131,22 @@ fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
         let group_version = text(owner, "apiVersion");
         let version = group_version.split_once('/').map_or(group_version, |(_, version)| version);
         if version.is_empty() || version.contains('/') {
-            errors.push(FieldError::invalid(format!("{path}.apiVersion"), group_version, "version must not be empty"));
+            errors.push(FieldError::invalid(
+                format!("{path}.apiVersion"),
+                group_version,
+                "version must not be empty",
+            ));
         }
-        for field in ["kind", "name", "uid"].into_iter().filter(|field| text(owner, field).is_empty()) {
+        for field in
+            ["kind", "name", "uid"].into_iter().filter(|field| text(owner, field).is_empty())
+        {
             errors.push(FieldError::invalid(format!("{path}.{field}"), "", "must not be empty"));
         }
         if (text(owner, "apiVersion"), text(owner, "kind")) == ("v1", "Event") {
             let message = "/v1, Kind=Event is disallowed from being an owner";
-            errors.push(FieldError::invalid(path, "", message).with_ordered_value(owner, OWNER_ORDER));
+            errors.push(
+                FieldError::invalid(path, "", message).with_ordered_value(owner, OWNER_ORDER),
+            );
         }
         if owner["controller"] == true {
             let controller = format!("{}/{}", text(owner, "kind"), text(owner, "name"));
@@ -117,9 +156,13 @@ fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
                     continue;
                 }
                 let detail = format!(
-                    "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {controller}"
+                    "Only one reference can have Controller set to true. Found \"true\" in \
+                     references for {first} and {controller}"
                 );
-                errors.push(FieldError::invalid(path, "", detail).with_ordered_value(&metadata["ownerReferences"], OWNER_ORDER));
+                errors.push(
+                    FieldError::invalid(path, "", detail)
+                        .with_ordered_value(&metadata["ownerReferences"], OWNER_ORDER),
+                );
             } else {
                 first_controller = Some(controller);
             }
@@ -129,15 +172,28 @@ fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
 
 fn validate_finalizers(metadata: &Value, errors: &mut Vec<FieldError>) {
     let all: Vec<&str> = list(metadata, "finalizers").iter().filter_map(Value::as_str).collect();
-    // Upstream checks twice, under two paths: the form of all names first, then which of them need a domain.
+    // Upstream checks twice, under two paths: the form of all names first, then which of them need
+    // a domain.
     for name in &all {
-        errors.extend(names::qualified_name(name).into_iter().map(|message| FieldError::invalid("metadata.finalizers", *name, message)));
+        errors.extend(
+            names::qualified_name(name)
+                .into_iter()
+                .map(|message| FieldError::invalid("metadata.finalizers", *name, message)),
+        );
     }
     if all.contains(&"orphan") && all.contains(&"foregroundDeletion") {
-        errors.push(FieldError::invalid("metadata.finalizers", json!(all), "finalizer orphan and foregroundDeletion cannot be both set"));
+        errors.push(FieldError::invalid(
+            "metadata.finalizers",
+            json!(all),
+            "finalizer orphan and foregroundDeletion cannot be both set",
+        ));
     }
     for (index, name) in all.iter().enumerate().filter(|(_, name)| needs_domain(name)) {
-        errors.push(FieldError::invalid(format!("metadata.finalizers[{index}]"), *name, NEEDS_DOMAIN));
+        errors.push(FieldError::invalid(
+            format!("metadata.finalizers[{index}]"),
+            *name,
+            NEEDS_DOMAIN,
+        ));
     }
 }
 
@@ -167,24 +223,43 @@ pub fn validate_update(kind: &Kind, new: &Value, old: &Value, errors: &mut Vec<F
             detail: "0x0: must be specified for an update".into(),
         });
     }
-    for field in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+    for field in [
+        "name",
+        "namespace",
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+    ] {
         check_immutable(new_metadata, old_metadata, "metadata", field, errors);
     }
     if meta::is_deleting(old) {
         let before = BTreeSet::from_iter(meta::finalizers(old));
-        let mut added: Vec<String> =
-            meta::finalizers(new).into_iter().filter(|f| !before.contains(f)).map(|finalizer| format!("{finalizer:?}")).collect();
+        let mut added: Vec<String> = meta::finalizers(new)
+            .into_iter()
+            .filter(|f| !before.contains(f))
+            .map(|finalizer| format!("{finalizer:?}"))
+            .collect();
         if !added.is_empty() {
             added.sort();
             let list = added.join(", ");
-            let detail = format!("no new finalizers can be added if the object is being deleted, found new finalizers []string{{{list}}}");
+            let detail = format!(
+                "no new finalizers can be added if the object is being deleted, found new \
+                 finalizers []string{{{list}}}"
+            );
             errors.push(FieldError::forbidden("metadata.finalizers", detail));
         }
     }
 }
 
 /// Reports a field whose value differs; absent and null are the same.
-pub fn check_immutable(new: &Value, old: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
+pub fn check_immutable(
+    new: &Value,
+    old: &Value,
+    path: &str,
+    field: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if new[field] != old[field] {
         errors.push(FieldError::invalid(format!("{path}.{field}"), new[field].clone(), IMMUTABLE));
     }
@@ -198,7 +273,10 @@ pub fn validate_selector(selector: &Value, path: &str, errors: &mut Vec<FieldErr
         let count = list(expression, "values").len();
         match text(expression, "operator") {
             "In" | "NotIn" if count == 0 => {
-                errors.push(FieldError::required(format!("{path}.values"), "must be specified when `operator` is 'In' or 'NotIn'"));
+                errors.push(FieldError::required(
+                    format!("{path}.values"),
+                    "must be specified when `operator` is 'In' or 'NotIn'",
+                ));
             }
             "Exists" | "DoesNotExist" if count > 0 => {
                 errors.push(FieldError::forbidden(
@@ -207,13 +285,23 @@ pub fn validate_selector(selector: &Value, path: &str, errors: &mut Vec<FieldErr
                 ));
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            other => errors.push(FieldError::invalid(format!("{path}.operator"), other, "not a valid selector operator")),
+            other => errors.push(FieldError::invalid(
+                format!("{path}.operator"),
+                other,
+                "not a valid selector operator",
+            )),
         }
         let key = text(expression, "key");
-        errors.extend(names::qualified_name(key).into_iter().map(|message| FieldError::invalid(format!("{path}.key"), key, message)));
+        errors.extend(
+            names::qualified_name(key)
+                .into_iter()
+                .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
+        );
         for (value_index, value) in list(expression, "values").iter().enumerate() {
             let value = value.as_str().unwrap_or_default();
-            errors.extend(names::label_value(value).into_iter().map(|message| FieldError::invalid(format!("{path}.values[{value_index}]"), value, message)));
+            errors.extend(names::label_value(value).into_iter().map(|message| {
+                FieldError::invalid(format!("{path}.values[{value_index}]"), value, message)
+            }));
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Validates resource names and amounts against upstream's lists of standard resources.
 
+use piecework_json::Value;
+
 use super::fields::NON_NEGATIVE;
 use crate::{names, status::FieldError, validation::pod::resources::parse};
-use piecework_json::Value;
 
 /// Standard container resources.
 const CONTAINER: &[&str] = &["cpu", "memory", "ephemeral-storage"];
@@ -40,9 +41,19 @@ pub fn is_standard_for_quota(name: &str) -> bool {
 /// Checks that a resource name is standard or domain-qualified. Returns true if it is valid.
 pub fn validate_name(name: &str, path: &str, errors: &mut Vec<FieldError>) -> bool {
     let before = errors.len();
-    errors.extend(names::qualified_name(name).into_iter().map(|error| FieldError::invalid(path, name, error)));
-    if errors.len() == before && !name.contains('/') && name != "storage" && !is_standard_for_quota(name) {
-        errors.push(FieldError::invalid(path, name, "must be a standard resource type or fully qualified"));
+    errors.extend(
+        names::qualified_name(name).into_iter().map(|error| FieldError::invalid(path, name, error)),
+    );
+    if errors.len() == before
+        && !name.contains('/')
+        && name != "storage"
+        && !is_standard_for_quota(name)
+    {
+        errors.push(FieldError::invalid(
+            path,
+            name,
+            "must be a standard resource type or fully qualified",
+        ));
     }
     errors.len() == before
 }
@@ -60,10 +71,18 @@ pub fn validate_container_name(name: &str, path: &str, errors: &mut Vec<FieldErr
     validate_name(name, path, errors);
     if !name.contains('/') {
         if !CONTAINER.contains(&name) && !name.starts_with(HUGE_PAGES) {
-            errors.push(FieldError::invalid(path, name, "must be a standard resource for containers"));
+            errors.push(FieldError::invalid(
+                path,
+                name,
+                "must be a standard resource for containers",
+            ));
         }
     } else if !is_native(name) && !is_extended(name) {
-        errors.push(FieldError::invalid(path, name, "doesn't follow extended resource name standard"));
+        errors.push(FieldError::invalid(
+            path,
+            name,
+            "doesn't follow extended resource name standard",
+        ));
     }
 }
 
@@ -94,5 +113,7 @@ fn is_native(name: &str) -> bool {
 /// Returns true for an extended resource. Its name must also be valid with the quota prefix
 /// `requests.`.
 fn is_extended(name: &str) -> bool {
-    !is_native(name) && !name.starts_with(REQUESTS) && names::qualified_name(&format!("{REQUESTS}{name}")).is_empty()
+    !is_native(name)
+        && !name.starts_with(REQUESTS)
+        && names::qualified_name(&format!("{REQUESTS}{name}")).is_empty()
 }

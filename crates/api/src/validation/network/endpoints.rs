@@ -1,16 +1,18 @@
 //! Validates Endpoints and EndpointSlices.
 
+use std::{collections::BTreeSet, net::IpAddr};
+
+use piecework_json::Value;
+
 use super::service::{PROTOCOLS, VALID_IP, validate_app_protocol, validate_port_number};
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{list, one_of, check_format, text},
+        fields::{check_format, list, one_of, text},
         metadata::IMMUTABLE,
     },
 };
-use piecework_json::Value;
-use std::{collections::BTreeSet, net::IpAddr};
 
 /// Maximum number of endpoints per slice.
 const MAX_SLICE_ENDPOINTS: usize = 1000;
@@ -30,11 +32,22 @@ fn validate_routable_ip(value: &str, path: &str, errors: &mut Vec<FieldError>) {
     };
     let rules = [
         (address.is_unspecified(), format!("may not be unspecified ({value})")),
-        (address.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)".to_owned()),
+        (
+            address.is_loopback(),
+            "may not be in the loopback range (127.0.0.0/8, ::1/128)".to_owned(),
+        ),
         (local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)".to_owned()),
-        (local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)".to_owned()),
+        (
+            local_multicast,
+            "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)".to_owned(),
+        ),
     ];
-    errors.extend(rules.into_iter().filter(|(violated, _)| *violated).map(|(_, message)| FieldError::invalid(path, value, message)));
+    errors.extend(
+        rules
+            .into_iter()
+            .filter(|(violated, _)| *violated)
+            .map(|(_, message)| FieldError::invalid(path, value, message)),
+    );
 }
 
 /// Validates an Endpoints object.
@@ -42,7 +55,10 @@ pub fn validate_endpoints(endpoints: &Value, errors: &mut Vec<FieldError>) {
     for (index, subset) in list(endpoints, "subsets").iter().enumerate() {
         let path = format!("subsets[{index}]");
         if list(subset, "addresses").is_empty() && list(subset, "notReadyAddresses").is_empty() {
-            errors.push(FieldError::required(path.clone(), "must specify `addresses` or `notReadyAddresses`"));
+            errors.push(FieldError::required(
+                path.clone(),
+                "must specify `addresses` or `notReadyAddresses`",
+            ));
         }
         for field in ["addresses", "notReadyAddresses"] {
             for (index, address) in list(subset, field).iter().enumerate() {
@@ -90,16 +106,28 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
         let path = format!("endpoints[{index}]");
         let addresses = list(endpoint, "addresses");
         if addresses.is_empty() {
-            errors.push(FieldError::required(format!("{path}.addresses"), "must contain at least 1 address"));
+            errors.push(FieldError::required(
+                format!("{path}.addresses"),
+                "must contain at least 1 address",
+            ));
         } else if addresses.len() > MAX_ENDPOINT_ADDRESSES {
-            errors.push(FieldError::too_many(format!("{path}.addresses"), addresses.len(), MAX_ENDPOINT_ADDRESSES));
+            errors.push(FieldError::too_many(
+                format!("{path}.addresses"),
+                addresses.len(),
+                MAX_ENDPOINT_ADDRESSES,
+            ));
         }
         for (index, address) in addresses.iter().enumerate() {
-            let (address, path) = (address.as_str().unwrap_or_default(), format!("{path}.addresses[{index}]"));
+            let (address, path) =
+                (address.as_str().unwrap_or_default(), format!("{path}.addresses[{index}]"));
             match kind {
                 "IPv4" | "IPv6" => {
                     if !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (kind == "IPv4")) {
-                        errors.push(FieldError::invalid(&path, address, format!("must be a valid {kind} address")));
+                        errors.push(FieldError::invalid(
+                            &path,
+                            address,
+                            format!("must be a valid {kind} address"),
+                        ));
                     }
                     validate_routable_ip(address, &path, errors);
                 }
@@ -111,7 +139,11 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
                     } else if !messages.is_empty() {
                         errors.push(FieldError::invalid(&path, name, messages.join(",")));
                     } else if !name.contains('.') {
-                        errors.push(FieldError::invalid(&path, name, "should be a domain with at least two segments separated by dots"));
+                        errors.push(FieldError::invalid(
+                            &path,
+                            name,
+                            "should be a domain with at least two segments separated by dots",
+                        ));
                     }
                 }
                 _ => {}

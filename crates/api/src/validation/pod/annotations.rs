@@ -1,12 +1,13 @@
 //! Validates well-known Pod annotations: mirror Pod, deletion cost and legacy security profiles.
 
+use piecework_json::Value;
+
 use super::volume;
 use crate::{
     pod::APP_ARMOR_ANNOTATION_PREFIX,
     status::FieldError,
     validation::meta::fields::{entries, text},
 };
-use piecework_json::Value;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -14,7 +15,13 @@ const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const CONTAINER_SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
 /// Validates annotation values. An invalid deletion cost is tolerated if `old` already had one.
-pub fn validate(annotations: &Value, old: &Value, spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub fn validate(
+    annotations: &Value,
+    old: &Value,
+    spec: &Value,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if let Some(mirrored) = annotations[MIRROR].as_str()
         && text(spec, "nodeName").is_empty()
     {
@@ -22,15 +29,25 @@ pub fn validate(annotations: &Value, old: &Value, spec: &Value, path: &str, erro
         errors.push(FieldError::invalid(format!("{path}[{MIRROR}]"), mirrored, message));
     }
     let tolerated = old[DELETION_COST].as_str().is_some_and(|cost| !is_valid_cost(cost));
-    if let Some(cost) = annotations[DELETION_COST].as_str().filter(|cost| !tolerated && !is_valid_cost(cost)) {
-        errors.push(FieldError::invalid(format!("{path}[{DELETION_COST}]"), cost, "must be a 32bit integer"));
+    if let Some(cost) =
+        annotations[DELETION_COST].as_str().filter(|cost| !tolerated && !is_valid_cost(cost))
+    {
+        errors.push(FieldError::invalid(
+            format!("{path}[{DELETION_COST}]"),
+            cost,
+            "must be a 32bit integer",
+        ));
     }
-    for (key, value) in entries(annotations).filter(|(key, _)| *key == POD_SECCOMP || key.starts_with(CONTAINER_SECCOMP_PREFIX)) {
+    for (key, value) in entries(annotations)
+        .filter(|(key, _)| *key == POD_SECCOMP || key.starts_with(CONTAINER_SECCOMP_PREFIX))
+    {
         let (profile, path) = (value.as_str().unwrap_or_default(), format!("{path}.{key}"));
         match profile.strip_prefix("localhost/") {
             Some(file) => errors.extend(volume::validate_relative_path(file, &path)),
             None if matches!(profile, "runtime/default" | "docker/default" | "unconfined") => {}
-            None => errors.push(FieldError::invalid(path, profile, "must be a valid seccomp profile")),
+            None => {
+                errors.push(FieldError::invalid(path, profile, "must be a valid seccomp profile"))
+            }
         }
     }
 }
@@ -38,17 +55,26 @@ pub fn validate(annotations: &Value, old: &Value, spec: &Value, path: &str, erro
 /// Rejects changes to the mirror and AppArmor annotations. Pod security checks the latter only on
 /// create.
 pub fn validate_update(new: &Value, old: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let app_armor_keys = entries(new).chain(entries(old)).map(|(key, _)| key.as_str()).filter(|key| key.starts_with(APP_ARMOR_ANNOTATION_PREFIX));
+    let app_armor_keys = entries(new)
+        .chain(entries(old))
+        .map(|(key, _)| key.as_str())
+        .filter(|key| key.starts_with(APP_ARMOR_ANNOTATION_PREFIX));
     for key in app_armor_keys.filter(|key| new[*key] != old[*key]) {
         let action = if old[key].is_null() { "add" } else { "remove or update" };
-        errors.push(FieldError::forbidden(format!("{path}[{key}]"), format!("may not {action} AppArmor annotations")));
+        errors.push(FieldError::forbidden(
+            format!("{path}[{key}]"),
+            format!("may not {action} AppArmor annotations"),
+        ));
     }
     let action = match (new[MIRROR].as_str(), old[MIRROR].as_str()) {
         (Some(_), None) => "add",
         (after, Some(before)) if after != Some(before) => "remove or update",
         _ => return,
     };
-    errors.push(FieldError::forbidden(format!("{path}[{MIRROR}]"), format!("may not {action} mirror pod annotation")));
+    errors.push(FieldError::forbidden(
+        format!("{path}[{MIRROR}]"),
+        format!("may not {action} mirror pod annotation"),
+    ));
 }
 
 /// Validates annotation changes made through `/status` or a Binding. An invalid value would block
@@ -63,23 +89,41 @@ pub fn validate_subresource_update(pod: &Value, old: &Value, errors: &mut Vec<Fi
 
 /// Returns true for a 32-bit integer without a plus sign or leading zeros.
 fn is_valid_cost(text: &str) -> bool {
-    let canonical = text == "0" || text.starts_with('-') || text.starts_with(|first: char| ('1'..='9').contains(&first));
+    let canonical = text == "0"
+        || text.starts_with('-')
+        || text.starts_with(|first: char| ('1'..='9').contains(&first));
     canonical && text.parse::<i32>().is_ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn status_and_binding_reject_invalid_annotations() {
-        let pod = |profile: &str| json!({"metadata": {"annotations": {POD_SECCOMP: profile}}, "spec": {}});
+        let pod = |profile: &str| {
+            json!({
+                "metadata": {"annotations": {POD_SECCOMP: profile}},
+                "spec": {},
+            })
+        };
         let kind = crate::kinds::by_kind("v1", "Pod").unwrap();
-        for (new, old, expected) in [("odd", "unconfined", 1), ("runtime/default", "unconfined", 0), ("odd", "odd", 0)] {
+        for (new, old, expected) in
+            [("odd", "unconfined", 1), ("runtime/default", "unconfined", 0), ("odd", "odd", 0)]
+        {
             let status_errors = crate::validation::status_update(kind, &pod(new), &pod(old));
-            assert_eq!(status_errors.iter().filter(|error| error.path.contains(POD_SECCOMP)).count(), expected, "{new}");
-            assert_eq!(crate::validation::binding_update(&pod(new), &pod(old)).len(), expected, "{new}");
+            assert_eq!(
+                status_errors.iter().filter(|error| error.path.contains(POD_SECCOMP)).count(),
+                expected,
+                "{new}"
+            );
+            assert_eq!(
+                crate::validation::binding_update(&pod(new), &pod(old)).len(),
+                expected,
+                "{new}"
+            );
         }
     }
 
@@ -95,12 +139,21 @@ mod tests {
         for (annotations, expected) in rows {
             let mut errors = vec![];
             validate(&annotations, &Value::Null, &json!({}), "m", &mut errors);
-            assert_eq!(errors.iter().map(|error| error.path.as_str()).collect::<Vec<_>>().join(" "), expected, "{annotations}");
+            assert_eq!(
+                errors.iter().map(|error| error.path.as_str()).collect::<Vec<_>>().join(" "),
+                expected,
+                "{annotations}"
+            );
         }
         let mut errors = vec![];
         validate_update(&json!({}), &json!({MIRROR: "a"}), "m", &mut errors);
         assert_eq!(errors[0].body(), "Forbidden: may not remove or update mirror pod annotation");
-        validate_update(&json!({(format!("{APP_ARMOR_ANNOTATION_PREFIX}c")): "unconfined"}), &Value::Null, "m", &mut errors);
+        validate_update(
+            &json!({(format!("{APP_ARMOR_ANNOTATION_PREFIX}c")): "unconfined"}),
+            &Value::Null,
+            "m",
+            &mut errors,
+        );
         assert_eq!(errors[1].body(), "Forbidden: may not add AppArmor annotations");
     }
 }

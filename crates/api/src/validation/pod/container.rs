@@ -1,22 +1,29 @@
 //! Validation shared by all container types, in upstream's order and wording (spec/jobs.md 9.10).
 
+use std::collections::BTreeSet;
+
+use piecework_json::Value;
+
 use super::{environment, resources, security, volume};
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{one_of_strict, in_range, int, list, one_of, is_present, check_format, text},
+        fields::{check_format, in_range, int, is_present, list, one_of, one_of_strict, text},
         formats,
     },
 };
-use piecework_json::Value;
-use std::collections::BTreeSet;
 
 /// Highest port number.
 const MAX_PORT: i64 = 65_535;
 
 /// Validates the container at `path`. `volumes` holds the names it may mount.
-pub fn validate(container: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+pub fn validate(
+    container: &Value,
+    path: &str,
+    volumes: &BTreeSet<String>,
+    errors: &mut Vec<FieldError>,
+) {
     for field in ["name", "image"] {
         if text(container, field).is_empty() {
             errors.push(FieldError::required(format!("{path}.{field}"), ""));
@@ -31,7 +38,11 @@ pub fn validate(container: &Value, path: &str, volumes: &BTreeSet<String>, error
     validate_mounts(container, &format!("{path}.volumeMounts"), volumes, errors);
     one_of(container, path, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], errors);
     resources::validate(&container["resources"], &format!("{path}.resources"), errors);
-    security::validate_container(&container["securityContext"], &format!("{path}.securityContext"), errors);
+    security::validate_container(
+        &container["securityContext"],
+        &format!("{path}.securityContext"),
+        errors,
+    );
 }
 
 fn validate_ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -44,7 +55,11 @@ fn validate_ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
             if messages.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), name));
             }
-            errors.extend(messages.into_iter().map(|message| FieldError::invalid(format!("{path}.name"), name, message)));
+            errors.extend(
+                messages
+                    .into_iter()
+                    .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
+            );
         }
         if int(port, "containerPort").unwrap_or(0) == 0 {
             errors.push(FieldError::required(format!("{path}.containerPort"), ""));
@@ -56,8 +71,15 @@ fn validate_ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         // Upstream accepts any string here, but piecework nodes only have IPv4 addresses.
         let host_address = text(port, "hostIP");
-        if !host_address.is_empty() && host_address != "::" && host_address.parse::<std::net::Ipv4Addr>().is_err() {
-            errors.push(FieldError::invalid(format!("{path}.hostIP"), host_address, "must be an IPv4 address"));
+        if !host_address.is_empty()
+            && host_address != "::"
+            && host_address.parse::<std::net::Ipv4Addr>().is_err()
+        {
+            errors.push(FieldError::invalid(
+                format!("{path}.hostIP"),
+                host_address,
+                "must be an IPv4 address",
+            ));
         }
         one_of(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
     }
@@ -68,17 +90,27 @@ pub fn validate_host_ports(containers: &[Value], path: &str, errors: &mut Vec<Fi
     let mut seen = BTreeSet::new();
     for (index, container) in containers.iter().enumerate() {
         for (port_index, port) in list(container, "ports").iter().enumerate() {
-            let Some(number) = int(port, "hostPort").filter(|number| *number != 0) else { continue };
+            let Some(number) = int(port, "hostPort").filter(|number| *number != 0) else {
+                continue;
+            };
             let key = format!("{}/{}/{number}", text(port, "protocol"), text(port, "hostIP"));
             if !seen.insert(key.clone()) {
-                errors.push(FieldError::duplicate(format!("{path}[{index}].ports[{port_index}].hostPort"), key));
+                errors.push(FieldError::duplicate(
+                    format!("{path}[{index}].ports[{port_index}].hostPort"),
+                    key,
+                ));
             }
         }
     }
 }
 
 /// Validates volume mounts. As upstream, errors about mount options omit the list index.
-fn validate_mounts(container: &Value, list_path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+fn validate_mounts(
+    container: &Value,
+    list_path: &str,
+    volumes: &BTreeSet<String>,
+    errors: &mut Vec<FieldError>,
+) {
     let mut paths = BTreeSet::new();
     for (index, mount) in list(container, "volumeMounts").iter().enumerate() {
         let path = format!("{list_path}[{index}]");
@@ -97,17 +129,34 @@ fn validate_mounts(container: &Value, list_path: &str, volumes: &BTreeSet<String
         }
         let (sub_path, sub_path_expr) = (text(mount, "subPath"), text(mount, "subPathExpr"));
         if !sub_path.is_empty() {
-            errors.extend(volume::validate_relative_path(sub_path, &format!("{list_path}.subPath")));
+            errors
+                .extend(volume::validate_relative_path(sub_path, &format!("{list_path}.subPath")));
         }
         if !sub_path_expr.is_empty() {
             if !sub_path.is_empty() {
-                errors.push(FieldError::invalid(format!("{path}.subPathExpr"), sub_path_expr, "subPathExpr and subPath are mutually exclusive"));
+                errors.push(FieldError::invalid(
+                    format!("{path}.subPathExpr"),
+                    sub_path_expr,
+                    "subPathExpr and subPath are mutually exclusive",
+                ));
             }
-            errors.extend(volume::validate_relative_path(sub_path_expr, &format!("{list_path}.subPathExpr")));
+            errors.extend(volume::validate_relative_path(
+                sub_path_expr,
+                &format!("{list_path}.subPathExpr"),
+            ));
         }
-        one_of_strict(mount, list_path, "mountPropagation", &["Bidirectional", "HostToContainer", "None"], errors);
-        if mount["mountPropagation"] == "Bidirectional" && container["securityContext"]["privileged"] != true {
-            let message = "Bidirectional mount propagation is available only to privileged containers";
+        one_of_strict(
+            mount,
+            list_path,
+            "mountPropagation",
+            &["Bidirectional", "HostToContainer", "None"],
+            errors,
+        );
+        if mount["mountPropagation"] == "Bidirectional"
+            && container["securityContext"]["privileged"] != true
+        {
+            let message =
+                "Bidirectional mount propagation is available only to privileged containers";
             errors.push(FieldError::forbidden(format!("{list_path}.mountPropagation"), message));
         }
         validate_recursive_read_only(mount, list_path, errors);
@@ -115,7 +164,13 @@ fn validate_mounts(container: &Value, list_path: &str, volumes: &BTreeSet<String
 }
 
 fn validate_recursive_read_only(mount: &Value, list_path: &str, errors: &mut Vec<FieldError>) {
-    one_of_strict(mount, list_path, "recursiveReadOnly", &["Disabled", "Enabled", "IfPossible"], errors);
+    one_of_strict(
+        mount,
+        list_path,
+        "recursiveReadOnly",
+        &["Disabled", "Enabled", "IfPossible"],
+        errors,
+    );
     if !matches!(text(mount, "recursiveReadOnly"), "Enabled" | "IfPossible") {
         return;
     }
@@ -124,6 +179,9 @@ fn validate_recursive_read_only(mount: &Value, list_path: &str, errors: &mut Vec
         errors.push(FieldError::forbidden(&path, "may only be specified when readOnly is true"));
     }
     if is_present(mount, "mountPropagation") && mount["mountPropagation"] != "None" {
-        errors.push(FieldError::forbidden(path, "may only be specified when mountPropagation is None or not specified"));
+        errors.push(FieldError::forbidden(
+            path,
+            "may only be specified when mountPropagation is None or not specified",
+        ));
     }
 }

@@ -1,15 +1,17 @@
 //! Validates a Pod's hostname and DNS settings.
 
+use std::net::IpAddr;
+
+use piecework_json::Value;
+
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{list, is_present, text},
+        fields::{is_present, list, text},
         formats,
     },
 };
-use piecework_json::Value;
-use std::net::IpAddr;
 
 /// Resolver limit on nameservers.
 const MAX_NAMESERVERS: usize = 3;
@@ -25,9 +27,9 @@ pub fn validate_host_aliases(spec: &Value, path: &str, errors: &mut Vec<FieldErr
         validate_ip(&alias["ip"], &format!("{path}.ip"), errors);
         for (name_index, name) in list(alias, "hostnames").iter().enumerate() {
             let name = name.as_str().unwrap_or("");
-            errors.extend(
-                names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(format!("{path}.hostnames[{name_index}]"), name, message)),
-            );
+            errors.extend(names::dns_subdomain(name).into_iter().map(|message| {
+                FieldError::invalid(format!("{path}.hostnames[{name_index}]"), name, message)
+            }));
         }
     }
 }
@@ -40,13 +42,20 @@ pub fn validate_hostname_override(spec: &Value, path: &str, errors: &mut Vec<Fie
     let (name, path) = (text(spec, "hostnameOverride"), format!("{path}.hostnameOverride"));
     for field in ["setHostnameAsFQDN", "hostNetwork"] {
         if spec[field] == true {
-            errors.push(FieldError::forbidden(&path, format!("may not be specified when {field} is true")));
+            errors.push(FieldError::forbidden(
+                &path,
+                format!("may not be specified when {field} is true"),
+            ));
         }
     }
     if name.len() > MAX_HOSTNAME_BYTES {
         errors.push(FieldError::too_long(&path, MAX_HOSTNAME_BYTES));
     }
-    errors.extend(names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(&path, name, message)));
+    errors.extend(
+        names::dns_subdomain(name)
+            .into_iter()
+            .map(|message| FieldError::invalid(&path, name, message)),
+    );
 }
 
 /// Validates `dnsConfig`, which is required with `dnsPolicy: None`.
@@ -54,7 +63,10 @@ pub fn validate_dns_config(spec: &Value, path: &str, errors: &mut Vec<FieldError
     let (config, config_path) = (&spec["dnsConfig"], format!("{path}.dnsConfig"));
     let servers = list(config, "nameservers");
     if spec["dnsPolicy"] == "None" && !is_present(spec, "dnsConfig") {
-        errors.push(FieldError::required(config_path, "must provide `dnsConfig` when `dnsPolicy` is None"));
+        errors.push(FieldError::required(
+            config_path,
+            "must provide `dnsConfig` when `dnsPolicy` is None",
+        ));
         return;
     }
     if spec["dnsPolicy"] == "None" && servers.is_empty() {
@@ -64,7 +76,11 @@ pub fn validate_dns_config(spec: &Value, path: &str, errors: &mut Vec<FieldError
     }
     if servers.len() > MAX_NAMESERVERS {
         let message = format!("must not have more than {MAX_NAMESERVERS} nameservers");
-        errors.push(FieldError::invalid(format!("{config_path}.nameservers"), config["nameservers"].clone(), message));
+        errors.push(FieldError::invalid(
+            format!("{config_path}.nameservers"),
+            config["nameservers"].clone(),
+            message,
+        ));
     }
     for (index, server) in servers.iter().enumerate() {
         validate_ip(server, &format!("{config_path}.nameservers[{index}]"), errors);
@@ -72,21 +88,39 @@ pub fn validate_dns_config(spec: &Value, path: &str, errors: &mut Vec<FieldError
     let searches: Vec<&str> = list(config, "searches").iter().filter_map(Value::as_str).collect();
     if searches.len() > MAX_SEARCHES {
         let message = format!("must not have more than {MAX_SEARCHES} search paths");
-        errors.push(FieldError::invalid(format!("{config_path}.searches"), config["searches"].clone(), message));
+        errors.push(FieldError::invalid(
+            format!("{config_path}.searches"),
+            config["searches"].clone(),
+            message,
+        ));
     }
     if searches.join(" ").len() > MAX_SEARCH_CHARACTERS {
-        let message = format!("must not have more than {MAX_SEARCH_CHARACTERS} characters (including spaces) in the search list");
-        errors.push(FieldError::invalid(format!("{config_path}.searches"), config["searches"].clone(), message));
+        let message = format!(
+            "must not have more than {MAX_SEARCH_CHARACTERS} characters (including spaces) in the \
+             search list"
+        );
+        errors.push(FieldError::invalid(
+            format!("{config_path}.searches"),
+            config["searches"].clone(),
+            message,
+        ));
     }
     // "." means no search domain.
     for (index, domain) in searches.iter().enumerate().filter(|(_, domain)| **domain != ".") {
         let domain = domain.strip_suffix('.').unwrap_or(domain);
         let path = format!("{config_path}.searches[{index}]");
-        errors.extend(formats::search_domain(domain).into_iter().map(|message| FieldError::invalid(&path, domain, message)));
+        errors.extend(
+            formats::search_domain(domain)
+                .into_iter()
+                .map(|message| FieldError::invalid(&path, domain, message)),
+        );
     }
     for (index, option) in list(config, "options").iter().enumerate() {
         if text(option, "name").is_empty() {
-            errors.push(FieldError::required(format!("{config_path}.options[{index}]"), "must not be empty"));
+            errors.push(FieldError::required(
+                format!("{config_path}.options[{index}]"),
+                "must not be empty",
+            ));
         }
     }
 }
@@ -94,41 +128,83 @@ pub fn validate_dns_config(spec: &Value, path: &str, errors: &mut Vec<FieldError
 pub(super) fn validate_ip(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let text = value.as_str().unwrap_or("");
     if text.parse::<IpAddr>().is_err() {
-        errors.push(FieldError::invalid(path, text, "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"));
+        errors.push(FieldError::invalid(
+            path,
+            text,
+            "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
+        ));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn names_and_resolvers() {
-        let servers = |count: usize| (0..count).map(|number| format!("192.0.2.{number}")).collect::<Vec<_>>();
+        let servers =
+            |count: usize| (0..count).map(|number| format!("192.0.2.{number}")).collect::<Vec<_>>();
         let domains = |count: usize, domain: &str| vec![domain.to_owned(); count];
         let rows = [
             (json!({}), vec![]),
             (
-                json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.1", "fd00::1"], "searches": [".", "a.example.", "_tcp.b"]}}),
+                json!({
+                    "dnsPolicy": "None",
+                    "dnsConfig": {
+                        "nameservers": ["192.0.2.1", "fd00::1"],
+                        "searches": [".", "a.example.", "_tcp.b"],
+                    },
+                }),
                 vec![],
             ),
-            (json!({"dnsPolicy": "None"}), vec!["s.dnsConfig: Required value: must provide `dnsConfig`"]),
-            (json!({"dnsPolicy": "None", "dnsConfig": {}}), vec!["s.dnsConfig.nameservers: Required value: must provide at least one"]),
-            (json!({"dnsConfig": {"nameservers": servers(4)}}), vec!["s.dnsConfig.nameservers: Invalid value"]),
-            (json!({"dnsConfig": {"nameservers": ["x"]}}), vec!["s.dnsConfig.nameservers[0]: Invalid value: \"x\": must be a valid IP"]),
-            (json!({"dnsConfig": {"searches": domains(33, "a")}}), vec!["s.dnsConfig.searches: Invalid value"]),
-            (json!({"dnsConfig": {"searches": domains(10, &"a.".repeat(120))}}), vec!["s.dnsConfig.searches: Invalid value"]),
-            (json!({"dnsConfig": {"searches": ["-x y"]}}), vec!["s.dnsConfig.searches[0]: Invalid value: \"-x y\""]),
-            (json!({"dnsConfig": {"options": [{"value": "1"}]}}), vec!["s.dnsConfig.options[0]: Required value"]),
+            (
+                json!({"dnsPolicy": "None"}),
+                vec!["s.dnsConfig: Required value: must provide `dnsConfig`"],
+            ),
+            (
+                json!({"dnsPolicy": "None", "dnsConfig": {}}),
+                vec!["s.dnsConfig.nameservers: Required value: must provide at least one"],
+            ),
+            (
+                json!({"dnsConfig": {"nameservers": servers(4)}}),
+                vec!["s.dnsConfig.nameservers: Invalid value"],
+            ),
+            (
+                json!({"dnsConfig": {"nameservers": ["x"]}}),
+                vec!["s.dnsConfig.nameservers[0]: Invalid value: \"x\": must be a valid IP"],
+            ),
+            (
+                json!({"dnsConfig": {"searches": domains(33, "a")}}),
+                vec!["s.dnsConfig.searches: Invalid value"],
+            ),
+            (
+                json!({"dnsConfig": {"searches": domains(10, &"a.".repeat(120))}}),
+                vec!["s.dnsConfig.searches: Invalid value"],
+            ),
+            (
+                json!({"dnsConfig": {"searches": ["-x y"]}}),
+                vec!["s.dnsConfig.searches[0]: Invalid value: \"-x y\""],
+            ),
+            (
+                json!({"dnsConfig": {"options": [{"value": "1"}]}}),
+                vec!["s.dnsConfig.options[0]: Required value"],
+            ),
             (json!({"hostAliases": [{"ip": "192.0.2.1", "hostnames": ["a.b"]}]}), vec![]),
             (
                 json!({"hostAliases": [{"ip": "nowhere", "hostnames": ["A"]}]}),
-                vec!["s.hostAliases[0].ip: Invalid value: \"nowhere\"", "s.hostAliases[0].hostnames[0]: Invalid value: \"A\""],
+                vec![
+                    "s.hostAliases[0].ip: Invalid value: \"nowhere\"",
+                    "s.hostAliases[0].hostnames[0]: Invalid value: \"A\"",
+                ],
             ),
             (json!({"hostnameOverride": "a.b"}), vec![]),
             (json!({"hostnameOverride": "A"}), vec!["s.hostnameOverride: Invalid value: \"A\""]),
-            (json!({"hostnameOverride": "a.".repeat(40) + "b"}), vec!["s.hostnameOverride: Too long"]),
+            (
+                json!({"hostnameOverride": "a.".repeat(40) + "b"}),
+                vec!["s.hostnameOverride: Too long"],
+            ),
             (
                 json!({"hostnameOverride": "a", "hostNetwork": true, "setHostnameAsFQDN": true}),
                 vec![
@@ -142,8 +218,13 @@ mod tests {
             validate_dns_config(&spec, "s", &mut errors);
             validate_hostname_override(&spec, "s", &mut errors);
             validate_host_aliases(&spec, "s", &mut errors);
-            let actual: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect();
-            let matches = actual.len() == expected.len() && actual.iter().zip(&expected).all(|(actual, expected)| actual.starts_with(expected));
+            let actual: Vec<String> =
+                errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect();
+            let matches = actual.len() == expected.len()
+                && actual
+                    .iter()
+                    .zip(&expected)
+                    .all(|(actual, expected)| actual.starts_with(expected));
             assert!(matches, "{spec}: {actual:#?}");
         }
     }

@@ -1,12 +1,13 @@
 //! Validates a container's `env` and `envFrom` (spec/jobs.md 9.10). The node agent checks that
 //! referenced objects exist.
 
+use piecework_json::Value;
+
 use crate::{
     names, quantity,
     status::FieldError,
-    validation::meta::fields::{list, is_present, check_format, text},
+    validation::meta::fields::{check_format, is_present, list, text},
 };
-use piecework_json::Value;
 
 /// Pod fields available as variables, in addition to individual labels and annotations.
 const POD_FIELDS: &[&str] = &[
@@ -21,13 +22,27 @@ const POD_FIELDS: &[&str] = &[
     "status.podIPs",
 ];
 /// Other recognized field paths. Whether they are allowed depends on where they are referenced.
-const KNOWN_FIELDS: &[&str] =
-    &["metadata.annotations", "metadata.labels", "spec.host", "spec.restartPolicy", "spec.schedulerName", "status.phase"];
-const RESOURCES: &[&str] =
-    &["limits.cpu", "limits.ephemeral-storage", "limits.memory", "requests.cpu", "requests.ephemeral-storage", "requests.memory"];
-const SOURCES: &[&str] = &["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
+const KNOWN_FIELDS: &[&str] = &[
+    "metadata.annotations",
+    "metadata.labels",
+    "spec.host",
+    "spec.restartPolicy",
+    "spec.schedulerName",
+    "status.phase",
+];
+const RESOURCES: &[&str] = &[
+    "limits.cpu",
+    "limits.ephemeral-storage",
+    "limits.memory",
+    "requests.cpu",
+    "requests.ephemeral-storage",
+    "requests.memory",
+];
+const SOURCES: &[&str] =
+    &["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
 /// Allowed divisors for byte resources.
-const BYTE_DIVISORS: &[&str] = &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
+const BYTE_DIVISORS: &[&str] =
+    &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// Validates `env` and `envFrom`.
 pub fn validate(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -37,7 +52,11 @@ pub fn validate(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else {
-            errors.extend(names::environment_name(name).into_iter().map(|message| FieldError::invalid(format!("{path}.name"), name, message)));
+            errors.extend(
+                names::environment_name(name)
+                    .into_iter()
+                    .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
+            );
         }
         if is_present(variable, "valueFrom") {
             validate_value_from(variable, &format!("{path}.valueFrom"), errors);
@@ -48,30 +67,49 @@ pub fn validate(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let path = format!("{list_path}[{index}]");
         let prefix = text(from, "prefix");
         if !prefix.is_empty() {
-            errors
-                .extend(names::environment_name(prefix).into_iter().map(|message| FieldError::invalid(format!("{path}.prefix"), prefix, message)));
+            errors.extend(
+                names::environment_name(prefix)
+                    .into_iter()
+                    .map(|message| FieldError::invalid(format!("{path}.prefix"), prefix, message)),
+            );
         }
-        let sources: Vec<&str> = ["configMapRef", "secretRef"].into_iter().filter(|field| is_present(from, field)).collect();
+        let sources: Vec<&str> = ["configMapRef", "secretRef"]
+            .into_iter()
+            .filter(|field| is_present(from, field))
+            .collect();
         for field in &sources {
             let (name, path) = (text(&from[*field], "name"), format!("{path}.{field}.name"));
             if name.is_empty() {
                 errors.push(FieldError::required(path, ""));
             } else {
-                errors.extend(names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(&path, name, message)));
+                errors.extend(
+                    names::dns_subdomain(name)
+                        .into_iter()
+                        .map(|message| FieldError::invalid(&path, name, message)),
+                );
             }
         }
         // Upstream omits the list index here.
         match sources.len() {
-            0 => errors.push(FieldError::invalid(&list_path, "", "must specify one of: `configMapRef` or `secretRef`")),
+            0 => errors.push(FieldError::invalid(
+                &list_path,
+                "",
+                "must specify one of: `configMapRef` or `secretRef`",
+            )),
             1 => {}
-            _ => errors.push(FieldError::invalid(&list_path, "", "may not have more than one field specified at a time")),
+            _ => errors.push(FieldError::invalid(
+                &list_path,
+                "",
+                "may not have more than one field specified at a time",
+            )),
         }
     }
 }
 
 fn validate_value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let from = &variable["valueFrom"];
-    let sources: Vec<&str> = SOURCES.iter().copied().filter(|field| is_present(from, field)).collect();
+    let sources: Vec<&str> =
+        SOURCES.iter().copied().filter(|field| is_present(from, field)).collect();
     for field in &sources {
         let (reference, path) = (&from[*field], format!("{path}.{field}"));
         match *field {
@@ -85,12 +123,21 @@ fn validate_value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError
         errors.push(FieldError::invalid(
             path,
             "",
-            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or \
+             `secretKeyRef`",
         ));
     } else if !text(variable, "value").is_empty() {
-        errors.push(FieldError::invalid(path, "", "may not be specified when `value` is not empty"));
+        errors.push(FieldError::invalid(
+            path,
+            "",
+            "may not be specified when `value` is not empty",
+        ));
     } else if sources.len() > 1 {
-        errors.push(FieldError::invalid(path, "", "may not have more than one field specified at a time"));
+        errors.push(FieldError::invalid(
+            path,
+            "",
+            "may not have more than one field specified at a time",
+        ));
     }
 }
 
@@ -98,44 +145,87 @@ fn validate_value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError
 pub fn validate_file_references(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for field in ["containers", "initContainers", "ephemeralContainers"] {
         for (index, container) in list(spec, field).iter().enumerate() {
-            let references = list(container, "env").iter().map(|variable| &variable["valueFrom"]["fileKeyRef"]);
-            for (position, reference) in references.enumerate().filter(|(_, reference)| !reference.is_null()) {
-                validate_file_reference(spec, reference, &format!("{path}.{field}[{index}].env[{position}].valueFrom.fileKeyRef"), errors);
+            let references =
+                list(container, "env").iter().map(|variable| &variable["valueFrom"]["fileKeyRef"]);
+            for (position, reference) in
+                references.enumerate().filter(|(_, reference)| !reference.is_null())
+            {
+                validate_file_reference(
+                    spec,
+                    reference,
+                    &format!("{path}.{field}[{index}].env[{position}].valueFrom.fileKeyRef"),
+                    errors,
+                );
             }
         }
     }
 }
 
-fn validate_file_reference(spec: &Value, reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for field in ["key", "volumeName", "path"].into_iter().filter(|field| text(reference, field).is_empty()) {
+fn validate_file_reference(
+    spec: &Value,
+    reference: &Value,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for field in
+        ["key", "volumeName", "path"].into_iter().filter(|field| text(reference, field).is_empty())
+    {
         errors.push(FieldError::required(format!("{path}.{field}"), ""));
     }
     check_format(reference, path, "key", names::environment_name, errors);
-    errors.extend(crate::validation::pod::volume::validate_relative_path(text(reference, "path"), &format!("{path}.path")));
+    errors.extend(crate::validation::pod::volume::validate_relative_path(
+        text(reference, "path"),
+        &format!("{path}.path"),
+    ));
     let name = text(reference, "volumeName");
-    if !name.is_empty() && !list(spec, "volumes").iter().any(|volume| text(volume, "name") == name && is_present(volume, "emptyDir")) {
-        errors.push(FieldError::invalid(format!("{path}.volumeName"), name, "must name an emptyDir volume of the Pod"));
+    if !name.is_empty()
+        && !list(spec, "volumes")
+            .iter()
+            .any(|volume| text(volume, "name") == name && is_present(volume, "emptyDir"))
+    {
+        errors.push(FieldError::invalid(
+            format!("{path}.volumeName"),
+            name,
+            "must name an emptyDir volume of the Pod",
+        ));
     }
 }
 
 fn validate_key_ref(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let (name, key) = (text(reference, "name"), text(reference, "key"));
-    errors.extend(names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(format!("{path}.name"), name, message)));
+    errors.extend(
+        names::dns_subdomain(name)
+            .into_iter()
+            .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
+    );
     if key.is_empty() {
         errors.push(FieldError::required(format!("{path}.key"), ""));
     } else {
-        errors.extend(names::config_key(key).into_iter().map(|message| FieldError::invalid(format!("{path}.key"), key, message)));
+        errors.extend(
+            names::config_key(key)
+                .into_iter()
+                .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
+        );
     }
 }
 
 /// Validates a `fieldRef` to one of `fields`, or to a single label or annotation.
-pub(super) fn validate_field_ref(reference: &Value, fields: &[&str], path: &str, errors: &mut Vec<FieldError>) {
-    let (version, field, field_path) = (text(reference, "apiVersion"), text(reference, "fieldPath"), format!("{path}.fieldPath"));
+pub(super) fn validate_field_ref(
+    reference: &Value,
+    fields: &[&str],
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let (version, field, field_path) =
+        (text(reference, "apiVersion"), text(reference, "fieldPath"), format!("{path}.fieldPath"));
     if field.is_empty() {
         errors.push(FieldError::required(field_path, ""));
         return;
     }
-    let subscript = field.strip_suffix("']").and_then(|start| start.split_once("['")).filter(|(map, _)| !map.is_empty());
+    let subscript = field
+        .strip_suffix("']")
+        .and_then(|start| start.split_once("['"))
+        .filter(|(map, _)| !map.is_empty());
     let unknown = match (version, subscript) {
         ("" | "v1", Some(("metadata.labels" | "metadata.annotations", _))) => None,
         ("" | "v1", Some(_)) => Some(format!("field label does not support subscript: {field}")),
@@ -144,20 +234,34 @@ pub(super) fn validate_field_ref(reference: &Value, fields: &[&str], path: &str,
         (other, _) => Some(format!("unsupported pod version: {other}")),
     };
     if let Some(message) = unknown {
-        errors.push(FieldError::invalid(field_path, field, format!("error converting fieldPath: {message}")));
+        errors.push(FieldError::invalid(
+            field_path,
+            field,
+            format!("error converting fieldPath: {message}"),
+        ));
     } else if let Some((map, key)) = subscript {
         // Annotation keys may be upper case anywhere, also in the prefix.
         let key = if map == "metadata.annotations" { key.to_lowercase() } else { key.to_owned() };
-        errors.extend(names::qualified_name(&key).into_iter().map(|message| FieldError::invalid(path, key.as_str(), message)));
+        errors.extend(
+            names::qualified_name(&key)
+                .into_iter()
+                .map(|message| FieldError::invalid(path, key.as_str(), message)),
+        );
     } else if !fields.contains(&field) {
         errors.push(FieldError::not_supported(field_path, field, fields));
     }
 }
 
 /// Validates a `resourceFieldRef`. In a volume, `containerName` is required.
-pub(super) fn validate_resource_ref(reference: &Value, in_volume: bool, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn validate_resource_ref(
+    reference: &Value,
+    in_volume: bool,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let name = text(reference, "resource");
-    let is_huge_pages = name.starts_with("limits.hugepages-") || name.starts_with("requests.hugepages-");
+    let is_huge_pages =
+        name.starts_with("limits.hugepages-") || name.starts_with("requests.hugepages-");
     if in_volume && text(reference, "containerName").is_empty() {
         errors.push(FieldError::required(format!("{path}.containerName"), ""));
     } else if name.is_empty() {
@@ -166,19 +270,23 @@ pub(super) fn validate_resource_ref(reference: &Value, in_volume: bool, path: &s
         errors.push(FieldError::not_supported(format!("{path}.resource"), name, RESOURCES));
     }
     let divisor = quantity::canonical(text(reference, "divisor")).unwrap_or_default();
-    let (allowed, resource_label): (&[&str], _) = match name.split_once('.').map(|(_, resource)| resource) {
-        Some("cpu") => (&["1m", "1"], "cpu"),
-        Some("memory") => (BYTE_DIVISORS, "memory"),
-        Some("ephemeral-storage") => (BYTE_DIVISORS, "local ephemeral storage"),
-        _ if is_huge_pages => (BYTE_DIVISORS, "hugepages"),
-        _ => return,
-    };
+    let (allowed, resource_label): (&[&str], _) =
+        match name.split_once('.').map(|(_, resource)| resource) {
+            Some("cpu") => (&["1m", "1"], "cpu"),
+            Some("memory") => (BYTE_DIVISORS, "memory"),
+            Some("ephemeral-storage") => (BYTE_DIVISORS, "local ephemeral storage"),
+            _ if is_huge_pages => (BYTE_DIVISORS, "hugepages"),
+            _ => return,
+        };
     if !matches!(divisor.as_str(), "" | "0") && !allowed.contains(&divisor.as_str()) {
-        let values = if resource_label == "cpu" { "1m and 1".to_owned() } else { allowed.join(", ") };
+        let values =
+            if resource_label == "cpu" { "1m and 1".to_owned() } else { allowed.join(", ") };
         errors.push(FieldError::invalid(
             format!("{path}.divisor"),
             name,
-            format!("only divisor's values {values} are supported with the {resource_label} resource"),
+            format!(
+                "only divisor's values {values} are supported with the {resource_label} resource"
+            ),
         ));
     }
 }

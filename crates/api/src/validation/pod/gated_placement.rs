@@ -2,15 +2,22 @@
 //!
 //! A queue such as Kueue may narrow the set of eligible nodes but never widen it.
 
-use crate::{status::FieldError, validation::meta::fields::list};
 use piecework_json::Value;
 
-const TERMS: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
+use crate::{status::FieldError, validation::meta::fields::list};
+
+const TERMS: &str =
+    "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
 
 /// Checks that the node selector and required node affinity only get narrower. Preferences may
 /// change freely.
 pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    if !old["nodeSelector"].as_object().into_iter().flatten().all(|(key, value)| new["nodeSelector"][key.as_str()] == *value) {
+    if !old["nodeSelector"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(key, value)| new["nodeSelector"][key.as_str()] == *value)
+    {
         let message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.push(FieldError::invalid("spec.nodeSelector", new["nodeSelector"].clone(), message));
     }
@@ -23,7 +30,9 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         let message = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
         return errors.push(FieldError::invalid(TERMS, Value::from(after.to_vec()), message));
     }
-    for (index, (after, _)) in after.iter().zip(before).enumerate().filter(|(_, (after, before))| !narrows(after, before)) {
+    for (index, (after, _)) in
+        after.iter().zip(before).enumerate().filter(|(_, (after, before))| !narrows(after, before))
+    {
         errors.push(FieldError::invalid(
             format!("{TERMS}[{index}]"),
             after.clone(),
@@ -33,7 +42,10 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn terms(spec: &Value) -> &[Value] {
-    list(&spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"], "nodeSelectorTerms")
+    list(
+        &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"],
+        "nodeSelectorTerms",
+    )
 }
 
 /// Returns true if `after` only appends requirements. An empty term matches no node, so it must
@@ -41,23 +53,27 @@ fn terms(spec: &Value) -> &[Value] {
 fn narrows(after: &Value, before: &Value) -> bool {
     let parts = ["matchExpressions", "matchFields"];
     let is_empty = |term: &Value| parts.iter().all(|part| list(term, part).is_empty());
-    is_empty(after) == is_empty(before) && parts.iter().all(|part| list(after, part).starts_with(list(before, part)))
+    is_empty(after) == is_empty(before)
+        && parts.iter().all(|part| list(after, part).starts_with(list(before, part)))
 }
 
 #[cfg(test)]
 mod tests {
+    use piecework_json::json;
+
     use super::*;
     use crate::validation::{
-        fixtures::{assert_errors, pod, error_strings, with},
         check_api_rules,
+        fixtures::{assert_errors, error_strings, pod, with},
     };
-    use piecework_json::json;
 
     #[test]
     fn gated_pod_placement_can_only_narrow() {
         let has = |key: &str| json!({"key": key, "operator": "Exists"});
         let required = |terms: Value| {
-            let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
+            let required = json!({
+                "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms},
+            });
             ("/spec/affinity", json!({"nodeAffinity": required}))
         };
         let one = |requirements: Value| required(json!([{"matchExpressions": requirements}]));
@@ -66,24 +82,47 @@ mod tests {
         // (before, after, expected error)
         let rows = [
             (selector(json!({"a": "1"})), selector(json!({"a": "1", "b": "2"})), None),
-            (selector(json!({"a": "1"})), selector(json!({"a": "2"})), Some("spec.nodeSelector: Invalid")),
+            (
+                selector(json!({"a": "1"})),
+                selector(json!({"a": "2"})),
+                Some("spec.nodeSelector: Invalid"),
+            ),
             (selector(json!({"a": "1"})), selector(json!({})), Some("spec.nodeSelector: Invalid")),
             (selector(json!({})), one(json!([has("a")])), None),
             (one(json!([has("a")])), one(json!([has("a"), has("b")])), None),
             (one(json!([has("a")])), one(json!([has("b"), has("a")])), Some(&first)),
             (one(json!([])), one(json!([has("a")])), Some(&first)),
-            (one(json!([has("a")])), required(json!([{"matchExpressions": [has("a")]}, {"matchExpressions": [has("b")]}])), Some(TERMS)),
-            (selector(json!({})), ("/spec/affinity", json!({"podAffinity": {}})), Some("spec: Forbidden")),
+            (
+                one(json!([has("a")])),
+                required(
+                    json!([{"matchExpressions": [has("a")]}, {"matchExpressions": [has("b")]}]),
+                ),
+                Some(TERMS),
+            ),
+            (
+                selector(json!({})),
+                ("/spec/affinity", json!({"podAffinity": {}})),
+                Some("spec: Forbidden"),
+            ),
         ];
         let kind = crate::kinds::by_kind("v1", "Pod").expect("Pods are served");
         for (before, after, expected) in rows {
             let case = format!("{} -> {}", before.1, after.1);
             let ungated = with(pod(), &[before]);
-            let old = with(ungated.clone(), &[("/spec/schedulingGates", json!([{"name": "queue"}]))]);
+            let old =
+                with(ungated.clone(), &[("/spec/schedulingGates", json!([{"name": "queue"}]))]);
             // The same update removes the gate.
             let new = with(ungated.clone(), &[after]);
-            assert_errors(error_strings(check_api_rules(kind, &new, Some(&old))), expected.as_slice(), &case);
-            assert_errors(error_strings(check_api_rules(kind, &new, Some(&ungated))), &["spec: Forbidden"], &case);
+            assert_errors(
+                error_strings(check_api_rules(kind, &new, Some(&old))),
+                expected.as_slice(),
+                &case,
+            );
+            assert_errors(
+                error_strings(check_api_rules(kind, &new, Some(&ungated))),
+                &["spec: Forbidden"],
+                &case,
+            );
         }
     }
 }

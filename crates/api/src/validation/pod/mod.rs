@@ -15,16 +15,18 @@ mod security;
 pub mod update;
 pub mod volume;
 
+use std::collections::BTreeSet;
+
+use piecework_json::Value;
+
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{in_range, int, list, one_of, is_present, check_format, text},
+        fields::{check_format, in_range, int, is_present, list, one_of, text},
         metadata,
     },
 };
-use piecework_json::Value;
-use std::collections::BTreeSet;
 
 /// Validates a new or updated Pod.
 pub fn validate(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
@@ -37,7 +39,13 @@ pub fn validate(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) 
 /// Validates a Pod's annotations and spec, and the create-only rules if `old` is `None`.
 fn validate_object(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let before = old.map_or(&Value::Null, |old| &old["metadata"]["annotations"]);
-    annotations::validate(&pod["metadata"]["annotations"], before, &pod["spec"], "metadata.annotations", errors);
+    annotations::validate(
+        &pod["metadata"]["annotations"],
+        before,
+        &pod["spec"],
+        "metadata.annotations",
+        errors,
+    );
     // Errors in an unchanged spec are ignored anyway, and every Job Pod takes this path when its
     // finalizer is removed.
     if old.is_some_and(|old| old["spec"] == pod["spec"]) {
@@ -49,7 +57,11 @@ fn validate_object(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError
             let image = text(item, "image");
             if image.trim() != image {
                 let path = format!("spec.{field}[{index}].image");
-                errors.push(FieldError::invalid(path, image, "must not have leading or trailing whitespace"));
+                errors.push(FieldError::invalid(
+                    path,
+                    image,
+                    "must not have leading or trailing whitespace",
+                ));
             }
         }
     }
@@ -67,7 +79,10 @@ fn validate_object(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError
 /// rejects all its Pods, so templates are checked too (spec/jobs.md 2.5).
 fn validate_gated_node_name(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if !text(spec, "nodeName").is_empty() && !list(spec, "schedulingGates").is_empty() {
-        errors.push(FieldError::forbidden(format!("{path}.nodeName"), "cannot be set until all schedulingGates have been cleared"));
+        errors.push(FieldError::forbidden(
+            format!("{path}.nodeName"),
+            "cannot be set until all schedulingGates have been cleared",
+        ));
     }
 }
 
@@ -75,10 +90,19 @@ fn validate_gated_node_name(spec: &Value, path: &str, errors: &mut Vec<FieldErro
 pub fn validate_template(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let metadata = &template["metadata"];
     metadata::validate_labels_and_annotations(metadata, path, errors);
-    annotations::validate(&metadata["annotations"], &Value::Null, &template["spec"], &format!("{path}.annotations"), errors);
+    annotations::validate(
+        &metadata["annotations"],
+        &Value::Null,
+        &template["spec"],
+        &format!("{path}.annotations"),
+        errors,
+    );
     validate_spec(&template["spec"], &format!("{path}.spec"), errors);
     if !list(&template["spec"], "ephemeralContainers").is_empty() {
-        errors.push(FieldError::forbidden(format!("{path}.spec.ephemeralContainers"), "ephemeral containers not allowed in pod template"));
+        errors.push(FieldError::forbidden(
+            format!("{path}.spec.ephemeralContainers"),
+            "ephemeral containers not allowed in pod template",
+        ));
     }
     validate_gated_node_name(&template["spec"], &format!("{path}.spec"), errors);
 }
@@ -93,17 +117,32 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     resources::validate_pod_level(spec, path, errors);
     validate_host_network_ports(spec, path, errors);
     one_of(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);
-    one_of(spec, path, "dnsPolicy", &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], errors);
+    one_of(
+        spec,
+        path,
+        "dnsPolicy",
+        &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
+        errors,
+    );
     metadata::validate_labels(&spec["nodeSelector"], &format!("{path}.nodeSelector"), errors);
     security::validate_pod(spec, path, errors);
     placement::validate_affinity(spec, path, errors);
     dns::validate_dns_config(spec, path, errors);
     for (index, gate) in list(spec, "readinessGates").iter().enumerate() {
-        let (kind, path) = (text(gate, "conditionType"), format!("{path}.readinessGates[{index}].conditionType"));
-        errors.extend(names::qualified_name(kind).into_iter().map(|message| FieldError::invalid(&path, kind, message)));
+        let (kind, path) =
+            (text(gate, "conditionType"), format!("{path}.readinessGates[{index}].conditionType"));
+        errors.extend(
+            names::qualified_name(kind)
+                .into_iter()
+                .map(|message| FieldError::invalid(&path, kind, message)),
+        );
     }
     pod_affinity::validate_scheduling_gates(spec, &format!("{path}.schedulingGates"), errors);
-    pod_affinity::validate_spread_constraints(spec, &format!("{path}.topologySpreadConstraints"), errors);
+    pod_affinity::validate_spread_constraints(
+        spec,
+        &format!("{path}.topologySpreadConstraints"),
+        errors,
+    );
     dns::validate_hostname_override(spec, path, errors);
     check_format(spec, path, "serviceAccountName", names::dns_subdomain, errors);
     check_format(spec, path, "nodeName", names::dns_subdomain, errors);
@@ -119,11 +158,20 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if is_present(spec, "os") && os_name.is_empty() {
         errors.push(FieldError::required(format!("{path}.os.name"), "cannot be empty"));
     } else if !matches!(os_name, "" | "linux" | "windows") {
-        errors.push(FieldError::not_supported(format!("{path}.os"), os_name, &["linux", "windows"]));
+        errors.push(FieldError::not_supported(
+            format!("{path}.os"),
+            os_name,
+            &["linux", "windows"],
+        ));
     }
 }
 
-fn validate_containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+fn validate_containers(
+    spec: &Value,
+    path: &str,
+    volumes: &BTreeSet<String>,
+    errors: &mut Vec<FieldError>,
+) {
     let items = list(spec, "containers");
     if items.is_empty() {
         errors.push(FieldError::required(path, ""));
@@ -142,8 +190,14 @@ fn validate_containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, err
     container::validate_host_ports(items, path, errors);
 }
 
-fn validate_init_containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
-    let mut seen: BTreeSet<&str> = list(spec, "containers").iter().map(|item| text(item, "name")).collect();
+fn validate_init_containers(
+    spec: &Value,
+    path: &str,
+    volumes: &BTreeSet<String>,
+    errors: &mut Vec<FieldError>,
+) {
+    let mut seen: BTreeSet<&str> =
+        list(spec, "containers").iter().map(|item| text(item, "name")).collect();
     for (index, item) in list(spec, "initContainers").iter().enumerate() {
         let item_path = format!("{path}[{index}]");
         container::validate(item, &item_path, volumes, errors);
@@ -177,9 +231,15 @@ fn validate_host_network_ports(spec: &Value, path: &str, errors: &mut Vec<FieldE
     }
     for (index, item) in list(spec, "containers").iter().enumerate() {
         for (port_index, port) in list(item, "ports").iter().enumerate() {
-            if let Some(number) = int(port, "hostPort").filter(|number| *number != 0 && int(port, "containerPort") != Some(*number)) {
+            if let Some(number) = int(port, "hostPort")
+                .filter(|number| *number != 0 && int(port, "containerPort") != Some(*number))
+            {
                 let path = format!("{path}.containers[{index}].ports[{port_index}].hostPort");
-                errors.push(FieldError::invalid(path, number, "must match `containerPort` when `hostNetwork` is true"));
+                errors.push(FieldError::invalid(
+                    path,
+                    number,
+                    "must match `containerPort` when `hostNetwork` is true",
+                ));
             }
         }
     }

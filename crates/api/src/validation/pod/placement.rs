@@ -1,16 +1,21 @@
 //! Validates node affinity and tolerations, in upstream's order and wording (spec/jobs.md 9.10).
 
+use piecework_json::Value;
+
 use super::pod_affinity;
 use crate::{
     names,
     status::FieldError,
-    validation::meta::fields::{list, one_of, is_present, text},
+    validation::meta::fields::{is_present, list, one_of, text},
 };
-use piecework_json::Value;
 
 /// Validates node affinity and Pod affinity.
 pub fn validate_affinity(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    validate_node_affinity(&spec["affinity"]["nodeAffinity"], &format!("{path}.affinity.nodeAffinity"), errors);
+    validate_node_affinity(
+        &spec["affinity"]["nodeAffinity"],
+        &format!("{path}.affinity.nodeAffinity"),
+        errors,
+    );
     pod_affinity::validate_affinity(&spec["affinity"], &format!("{path}.affinity"), errors);
 }
 
@@ -23,17 +28,27 @@ pub fn validate_tolerations(spec: &Value, path: &str, errors: &mut Vec<FieldErro
 
 /// Validates one toleration. As upstream, value errors are reported at `operator`.
 fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (key, operator, value) = (text(toleration, "key"), text(toleration, "operator"), text(toleration, "value"));
+    let (key, operator, value) =
+        (text(toleration, "key"), text(toleration, "operator"), text(toleration, "value"));
     let operator_path = format!("{path}.operator");
     if !key.is_empty() {
-        errors.extend(names::qualified_name(key).into_iter().map(|message| FieldError::invalid(format!("{path}.key"), key, message)));
+        errors.extend(
+            names::qualified_name(key)
+                .into_iter()
+                .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
+        );
     } else if operator != "Exists" {
-        let message = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
+        let message = "operator must be Exists when `key` is empty, which means \"match all \
+             values and all keys\"";
         errors.push(FieldError::invalid(&operator_path, operator, message));
     }
     if is_present(toleration, "tolerationSeconds") && toleration["effect"] != "NoExecute" {
         let message = "effect must be 'NoExecute' when `tolerationSeconds` is set";
-        errors.push(FieldError::invalid(format!("{path}.effect"), text(toleration, "effect"), message));
+        errors.push(FieldError::invalid(
+            format!("{path}.effect"),
+            text(toleration, "effect"),
+            message,
+        ));
     }
     match operator {
         "" | "Equal" => {
@@ -42,7 +57,11 @@ fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldErr
                 errors.push(FieldError::invalid(operator_path, value, messages.join(";")));
             }
         }
-        "Exists" if !value.is_empty() => errors.push(FieldError::invalid(operator_path, value, "value must be empty when `operator` is 'Exists'")),
+        "Exists" if !value.is_empty() => errors.push(FieldError::invalid(
+            operator_path,
+            value,
+            "value must be empty when `operator` is 'Exists'",
+        )),
         _ => one_of(toleration, path, "operator", &["Equal", "Exists"], errors),
     }
     one_of(toleration, path, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], errors);
@@ -51,7 +70,8 @@ fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldErr
 fn validate_node_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let required = &affinity["requiredDuringSchedulingIgnoredDuringExecution"];
     if !required.is_null() {
-        let path = format!("{path}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
+        let path =
+            format!("{path}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
         let terms = list(required, "nodeSelectorTerms");
         if terms.is_empty() {
             errors.push(FieldError::required(&path, "must have at least one node selector term"));
@@ -60,7 +80,9 @@ fn validate_node_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldEr
             validate_node_term(term, true, &format!("{path}[{index}]"), errors);
         }
     }
-    for (index, preferred) in list(affinity, "preferredDuringSchedulingIgnoredDuringExecution").iter().enumerate() {
+    for (index, preferred) in
+        list(affinity, "preferredDuringSchedulingIgnoredDuringExecution").iter().enumerate()
+    {
         let path = format!("{path}.preferredDuringSchedulingIgnoredDuringExecution[{index}]");
         validate_weight(preferred, &path, errors);
         validate_node_term(&preferred["preference"], false, &format!("{path}.preference"), errors);
@@ -71,28 +93,54 @@ fn validate_node_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldEr
 pub(super) fn validate_weight(preferred: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let weight = preferred["weight"].as_i64().unwrap_or(0);
     if !(1..=100).contains(&weight) {
-        errors.push(FieldError::invalid(format!("{path}.weight"), weight, "must be in the range 1-100"));
+        errors.push(FieldError::invalid(
+            format!("{path}.weight"),
+            weight,
+            "must be in the range 1-100",
+        ));
     }
 }
 
 /// Validates a node selector term. Label values are only checked in required terms.
-pub fn validate_node_term(term: &Value, is_required: bool, path: &str, errors: &mut Vec<FieldError>) {
+pub fn validate_node_term(
+    term: &Value,
+    is_required: bool,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     for (index, expression) in list(term, "matchExpressions").iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
         let (key, values) = (text(expression, "key"), list(expression, "values"));
         let values_path = format!("{path}.values");
         match (text(expression, "operator"), values.len()) {
-            ("In" | "NotIn", 0) => errors.push(FieldError::required(values_path, "must be specified when `operator` is 'In' or 'NotIn'")),
+            ("In" | "NotIn", 0) => errors.push(FieldError::required(
+                values_path,
+                "must be specified when `operator` is 'In' or 'NotIn'",
+            )),
             ("Exists" | "DoesNotExist", 1..) => {
-                errors.push(FieldError::forbidden(values_path, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'"));
+                errors.push(FieldError::forbidden(
+                    values_path,
+                    "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
+                ));
             }
             ("Gt" | "Lt", 0 | 2..) => {
-                errors.push(FieldError::required(values_path, "must be specified single value when `operator` is 'Lt' or 'Gt'"));
+                errors.push(FieldError::required(
+                    values_path,
+                    "must be specified single value when `operator` is 'Lt' or 'Gt'",
+                ));
             }
             ("In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt", _) => {}
-            (other, _) => errors.push(FieldError::invalid(format!("{path}.operator"), other, "not a valid selector operator")),
+            (other, _) => errors.push(FieldError::invalid(
+                format!("{path}.operator"),
+                other,
+                "not a valid selector operator",
+            )),
         }
-        errors.extend(names::qualified_name(key).into_iter().map(|message| FieldError::invalid(format!("{path}.key"), key, message)));
+        errors.extend(
+            names::qualified_name(key)
+                .into_iter()
+                .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
+        );
         if is_required {
             validate_values(values, names::label_value, &path, errors);
         }
@@ -103,21 +151,39 @@ pub fn validate_node_term(term: &Value, is_required: bool, path: &str, errors: &
         match text(field, "operator") {
             "In" | "NotIn" if values.len() == 1 => {}
             "In" | "NotIn" => {
-                let message = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
+                let message = "must be only one value when `operator` is 'In' or 'NotIn' for node \
+                     field selector";
                 errors.push(FieldError::required(format!("{path}.values"), message));
             }
-            other => errors.push(FieldError::invalid(format!("{path}.operator"), other, "not a valid selector operator")),
+            other => errors.push(FieldError::invalid(
+                format!("{path}.operator"),
+                other,
+                "not a valid selector operator",
+            )),
         }
         if key == "metadata.name" {
             validate_values(values, names::dns_subdomain, &path, errors);
         } else {
-            errors.push(FieldError::invalid(format!("{path}.key"), key, "not a valid field selector key"));
+            errors.push(FieldError::invalid(
+                format!("{path}.key"),
+                key,
+                "not a valid field selector key",
+            ));
         }
     }
 }
 
-fn validate_values(values: &[Value], rule: fn(&str) -> Vec<String>, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_values(
+    values: &[Value],
+    rule: fn(&str) -> Vec<String>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     for (index, value) in values.iter().filter_map(Value::as_str).enumerate() {
-        errors.extend(rule(value).into_iter().map(|message| FieldError::invalid(format!("{path}.values[{index}]"), value, message)));
+        errors.extend(
+            rule(value).into_iter().map(|message| {
+                FieldError::invalid(format!("{path}.values[{index}]"), value, message)
+            }),
+        );
     }
 }

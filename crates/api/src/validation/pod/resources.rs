@@ -1,5 +1,9 @@
 //! Validates resource requests and limits, in upstream's order and wording (spec/jobs.md 9.10).
 
+use std::collections::BTreeSet;
+
+use piecework_json::Value;
+
 use crate::{
     admission::pod_resources,
     quantity::{Quantity, QuantityError},
@@ -9,8 +13,6 @@ use crate::{
         resource_names,
     },
 };
-use piecework_json::Value;
-use std::collections::BTreeSet;
 
 /// Validates the `resources` at `path`.
 pub fn validate(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -23,24 +25,34 @@ pub fn validate(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let overcommits = !resource_names::is_exclusive(name);
         let limit_text = || limit.as_str().map_or_else(|| limit.to_string(), str::to_owned);
         match (quantity(request), quantity(limit)) {
-            (Some(requested), Some(max)) if requested != max && !overcommits => errors.push(FieldError::invalid(
-                format!("{path}.requests"),
-                request.clone(),
-                format!("must be equal to {name} limit of {}", limit_text()),
-            )),
+            (Some(requested), Some(max)) if requested != max && !overcommits => {
+                errors.push(FieldError::invalid(
+                    format!("{path}.requests"),
+                    request.clone(),
+                    format!("must be equal to {name} limit of {}", limit_text()),
+                ))
+            }
             (Some(requested), Some(max)) if requested > max => errors.push(FieldError::invalid(
                 format!("{path}.requests"),
                 request.clone(),
                 format!("must be less than or equal to {name} limit of {}", limit_text()),
             )),
             (_, None) if !overcommits => {
-                errors.push(FieldError::required(format!("{path}.limits"), "Limit must be set for non overcommitable resources"));
+                errors.push(FieldError::required(
+                    format!("{path}.limits"),
+                    "Limit must be set for non overcommitable resources",
+                ));
             }
             _ => {}
         }
     }
-    let names: Vec<&str> = entries(&resources["limits"]).chain(entries(&resources["requests"])).map(|(name, _)| name.as_str()).collect();
-    if names.iter().any(|name| is_huge_pages(name)) && !names.iter().any(|name| matches!(*name, "cpu" | "memory")) {
+    let names: Vec<&str> = entries(&resources["limits"])
+        .chain(entries(&resources["requests"]))
+        .map(|(name, _)| name.as_str())
+        .collect();
+    if names.iter().any(|name| is_huge_pages(name))
+        && !names.iter().any(|name| matches!(*name, "cpu" | "memory"))
+    {
         errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
     }
 }
@@ -53,8 +65,14 @@ pub fn validate_pod_level(spec: &Value, path: &str, errors: &mut Vec<FieldError>
     }
     let before = errors.len();
     for part in ["requests", "limits"] {
-        for (name, _) in entries(&resources[part]).filter(|(name, _)| !matches!(name.as_str(), "cpu" | "memory") && !is_huge_pages(name)) {
-            errors.push(FieldError::not_supported(format!("{path}.{part}[{name}]"), name.as_str(), &["cpu", "hugepages-", "memory"]));
+        for (name, _) in entries(&resources[part])
+            .filter(|(name, _)| !matches!(name.as_str(), "cpu" | "memory") && !is_huge_pages(name))
+        {
+            errors.push(FieldError::not_supported(
+                format!("{path}.{part}[{name}]"),
+                name.as_str(),
+                &["cpu", "hugepages-", "memory"],
+            ));
         }
     }
     if errors.len() > before {
@@ -68,37 +86,65 @@ pub fn validate_pod_level(spec: &Value, path: &str, errors: &mut Vec<FieldError>
                 "must be greater than or equal to aggregate container requests of {}",
                 crate::admission::quota::format_amount(&name, total)
             );
-            errors.push(FieldError::invalid(format!("{path}.requests[{name}]"), request.clone(), message));
+            errors.push(FieldError::invalid(
+                format!("{path}.requests[{name}]"),
+                request.clone(),
+                message,
+            ));
         }
     }
     for (index, container) in list(spec, "containers").iter().enumerate() {
         for (name, container_limit) in entries(&container["resources"]["limits"]) {
             let max = &resources["limits"][name];
             if quantity(max).is_some_and(|max| quantity(container_limit) > Some(max)) {
-                let message = format!("must be less than or equal to pod limits of {}", max.as_str().unwrap_or_default());
-                errors.push(FieldError::invalid(format!("{path}.containers[{index}][{name}].limits"), container_limit.clone(), message));
+                let message = format!(
+                    "must be less than or equal to pod limits of {}",
+                    max.as_str().unwrap_or_default()
+                );
+                errors.push(FieldError::invalid(
+                    format!("{path}.containers[{index}][{name}].limits"),
+                    container_limit.clone(),
+                    message,
+                ));
             }
         }
     }
 }
 
 /// Validates `resizePolicy`. As upstream, only duplicate errors include the list index.
-pub fn validate_resize_policy(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub fn validate_resize_policy(
+    spec: &Value,
+    container: &Value,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let (policies, path) = (list(container, "resizePolicy"), format!("{path}.resizePolicy"));
     let mut seen = BTreeSet::new();
     for (index, policy) in policies.iter().enumerate() {
         if !seen.insert(text(policy, "resourceName")) {
-            errors.push(FieldError::duplicate(format!("{path}[{index}]"), text(policy, "resourceName")));
+            errors.push(FieldError::duplicate(
+                format!("{path}[{index}]"),
+                text(policy, "resourceName"),
+            ));
         }
-        for (field, allowed) in [("resourceName", ["cpu", "memory"]), ("restartPolicy", ["NotRequired", "RestartContainer"])] {
+        for (field, allowed) in [
+            ("resourceName", ["cpu", "memory"]),
+            ("restartPolicy", ["NotRequired", "RestartContainer"]),
+        ] {
             match text(policy, field) {
                 "" => errors.push(FieldError::required(&path, "")),
-                value if !allowed.contains(&value) => errors.push(FieldError::not_supported(&path, value, &allowed)),
+                value if !allowed.contains(&value) => {
+                    errors.push(FieldError::not_supported(&path, value, &allowed))
+                }
                 _ => {}
             }
         }
         if spec["restartPolicy"] == "Never" && policy["restartPolicy"] != "NotRequired" {
-            errors.push(FieldError::invalid(&path, text(policy, "restartPolicy"), "must be 'NotRequired' when `restartPolicy` is 'Never'"));
+            errors.push(FieldError::invalid(
+                &path,
+                text(policy, "restartPolicy"),
+                "must be 'NotRequired' when `restartPolicy` is 'Never'",
+            ));
         }
     }
 }

@@ -1,13 +1,15 @@
 //! Validates Pod and container security contexts, in upstream's order and wording
 //! (spec/jobs.md 9.10).
 
+use std::collections::BTreeSet;
+
+use piecework_json::{Value, json};
+
 use super::volume;
 use crate::{
     status::{FieldError, format_struct},
-    validation::meta::fields::{one_of_strict, in_range, list, one_of, is_present, text},
+    validation::meta::fields::{in_range, is_present, list, one_of, one_of_strict, text},
 };
-use piecework_json::{Value, json};
-use std::collections::BTreeSet;
 
 /// Maximum user or group ID.
 const MAX_ID: i64 = i32::MAX as i64;
@@ -23,20 +25,44 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, group) in list(context, "supplementalGroups").iter().enumerate() {
         if let Some(id) = group.as_i64().filter(|id| !(0..=MAX_ID).contains(id)) {
             let path = format!("{context_path}.supplementalGroups[{index}]");
-            errors.push(FieldError::invalid(path, id, format!("must be between 0 and {MAX_ID}, inclusive")));
+            errors.push(FieldError::invalid(
+                path,
+                id,
+                format!("must be between 0 and {MAX_ID}, inclusive"),
+            ));
         }
     }
     // Upstream reports this spec field under `securityContext`.
     if spec["shareProcessNamespace"] == true && spec["hostPID"] == true {
         let message = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.push(FieldError::invalid(format!("{context_path}.shareProcessNamespace"), true, message));
+        errors.push(FieldError::invalid(
+            format!("{context_path}.shareProcessNamespace"),
+            true,
+            message,
+        ));
     }
     validate_sysctls(spec, &format!("{context_path}.sysctls"), errors);
-    one_of_strict(context, &context_path, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], errors);
+    one_of_strict(
+        context,
+        &context_path,
+        "fsGroupChangePolicy",
+        &["Always", "OnRootMismatch"],
+        errors,
+    );
     validate_seccomp(&context["seccompProfile"], &format!("{context_path}.seccompProfile"), errors);
-    validate_app_armor(&context["appArmorProfile"], &format!("{context_path}.appArmorProfile"), errors);
+    validate_app_armor(
+        &context["appArmorProfile"],
+        &format!("{context_path}.appArmorProfile"),
+        errors,
+    );
     one_of_strict(context, &context_path, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
-    one_of_strict(context, &context_path, "seLinuxChangePolicy", &["MountOption", "Recursive"], errors);
+    one_of_strict(
+        context,
+        &context_path,
+        "seLinuxChangePolicy",
+        &["MountOption", "Recursive"],
+        errors,
+    );
 }
 
 /// Validates a container's security context.
@@ -52,13 +78,19 @@ pub fn validate_container(context: &Value, path: &str, errors: &mut Vec<FieldErr
     }
     let mut report_conflict = |setting: &str| {
         errors.push(
-            FieldError::invalid(path, "", format!("cannot set `allowPrivilegeEscalation` to false and {setting}")).with_struct_value(&context_fields(context)),
+            FieldError::invalid(
+                path,
+                "",
+                format!("cannot set `allowPrivilegeEscalation` to false and {setting}"),
+            )
+            .with_struct_value(&context_fields(context)),
         );
     };
     if context["privileged"] == true {
         report_conflict("`privileged` to true");
     }
-    if list(&context["capabilities"], "add").iter().any(|capability| capability == "CAP_SYS_ADMIN") {
+    if list(&context["capabilities"], "add").iter().any(|capability| capability == "CAP_SYS_ADMIN")
+    {
         report_conflict("`capabilities.Add` CAP_SYS_ADMIN");
     }
 }
@@ -80,17 +112,23 @@ fn context_fields(context: &Value) -> Vec<(&'static str, String)> {
         ("AppArmorProfile", "appArmorProfile"),
     ];
     let value = |field: &str| match &context[field] {
-        capabilities @ Value::Object(_) if field == "capabilities" => {
-            format_struct(&[("Add", capabilities["add"].to_string()), ("Drop", capabilities["drop"].to_string())])
+        capabilities @ Value::Object(_) if field == "capabilities" => format_struct(&[
+            ("Add", capabilities["add"].to_string()),
+            ("Drop", capabilities["drop"].to_string()),
+        ]),
+        profile @ Value::Object(_) if field == "seccompProfile" => {
+            format_struct(&profile_fields(profile))
         }
-        profile @ Value::Object(_) if field == "seccompProfile" => format_struct(&profile_fields(profile)),
         other => other.to_string(),
     };
     fields.iter().map(|(name, field)| (*name, value(field))).collect()
 }
 
 fn profile_fields(profile: &Value) -> [(&'static str, String); 2] {
-    [("Type", json!(text(profile, "type")).to_string()), ("LocalhostProfile", profile["localhostProfile"].to_string())]
+    [
+        ("Type", json!(text(profile, "type")).to_string()),
+        ("LocalhostProfile", profile["localhostProfile"].to_string()),
+    ]
 }
 
 fn validate_seccomp(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -98,16 +136,24 @@ fn validate_seccomp(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return;
     }
     if text(profile, "type").is_empty() {
-        errors.push(FieldError::required(format!("{path}.type"), "type is required when seccompProfile is set"));
+        errors.push(FieldError::required(
+            format!("{path}.type"),
+            "type is required when seccompProfile is set",
+        ));
     }
     one_of(profile, path, "type", &["Localhost", "RuntimeDefault", "Unconfined"], errors);
     let profile_path = format!("{path}.localhostProfile");
     match (profile["type"] == "Localhost", is_present(profile, "localhostProfile")) {
-        (true, false) => errors.push(FieldError::required(profile_path, "must be set when seccomp type is Localhost")),
-        (true, true) => errors.extend(volume::validate_relative_path(text(profile, "localhostProfile"), &profile_path)),
-        (false, true) => {
-            errors.push(FieldError::invalid(profile_path, "", "can only be set when seccomp type is Localhost").with_struct_value(&profile_fields(profile)))
-        }
+        (true, false) => errors
+            .push(FieldError::required(profile_path, "must be set when seccomp type is Localhost")),
+        (true, true) => errors.extend(volume::validate_relative_path(
+            text(profile, "localhostProfile"),
+            &profile_path,
+        )),
+        (false, true) => errors.push(
+            FieldError::invalid(profile_path, "", "can only be set when seccomp type is Localhost")
+                .with_struct_value(&profile_fields(profile)),
+        ),
         (false, false) => {}
     }
 }
@@ -115,12 +161,19 @@ fn validate_seccomp(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
 /// Validates an AppArmor profile. `supported` rejects `Localhost` later.
 fn validate_app_armor(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if !profile.is_null() && text(profile, "type").is_empty() {
-        errors.push(FieldError::required(format!("{path}.type"), "type is required when appArmorProfile is set"));
+        errors.push(FieldError::required(
+            format!("{path}.type"),
+            "type is required when appArmorProfile is set",
+        ));
     }
     one_of(profile, path, "type", &["Localhost", "RuntimeDefault", "Unconfined"], errors);
     if profile["type"] != "Localhost" && is_present(profile, "localhostProfile") {
         let message = "can only be set when AppArmor type is Localhost";
-        errors.push(FieldError::invalid(format!("{path}.localhostProfile"), text(profile, "localhostProfile"), message));
+        errors.push(FieldError::invalid(
+            format!("{path}.localhostProfile"),
+            text(profile, "localhostProfile"),
+            message,
+        ));
     }
 }
 
@@ -144,12 +197,22 @@ fn validate_sysctls(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         seen.insert(name);
         let dotted = name.replace('/', ".");
         let is_network = dotted.starts_with("net.");
-        let is_ipc =
-            dotted == "kernel.sem" || ["kernel.shm", "kernel.msg", "fs.mqueue."].iter().any(|start| dotted.starts_with(start));
+        let is_ipc = dotted == "kernel.sem"
+            || ["kernel.shm", "kernel.msg", "fs.mqueue."]
+                .iter()
+                .any(|start| dotted.starts_with(start));
         if is_network && spec["hostNetwork"] == true {
-            errors.push(FieldError::invalid(path, name, "may not be specified when 'hostNetwork' is true"));
+            errors.push(FieldError::invalid(
+                path,
+                name,
+                "may not be specified when 'hostNetwork' is true",
+            ));
         } else if is_ipc && spec["hostIPC"] == true {
-            errors.push(FieldError::invalid(path, name, "may not be specified when 'hostIPC' is true"));
+            errors.push(FieldError::invalid(
+                path,
+                name,
+                "may not be specified when 'hostIPC' is true",
+            ));
         }
     }
 }
@@ -158,8 +221,10 @@ fn is_valid_sysctl(name: &str) -> bool {
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let segment = |part: &str| {
         let bytes = part.as_bytes();
-        matches!((bytes.first(), bytes.last()), (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last))
-            && bytes.iter().all(|byte| is_alphanumeric(*byte) || matches!(byte, b'-' | b'_'))
+        matches!(
+            (bytes.first(), bytes.last()),
+            (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last)
+        ) && bytes.iter().all(|byte| is_alphanumeric(*byte) || matches!(byte, b'-' | b'_'))
     };
     name.len() <= MAX_SYSCTL_BYTES && name.split(['.', '/']).all(segment)
 }
@@ -177,16 +242,31 @@ mod tests {
         };
         let sysctl = |name: &str| json!({"sysctls": [{"name": name, "value": "1"}]});
         let rows = [
-            (json!({"securityContext": {"fsGroup": 1, "sysctls": [{"name": "kernel.shm_rmid_forced", "value": "1"}]}}), vec![]),
-            (json!({"securityContext": sysctl("")}), vec!["s.securityContext.sysctls[0].name: Required value"]),
+            (
+                json!({
+                    "securityContext": {
+                        "fsGroup": 1,
+                        "sysctls": [{"name": "kernel.shm_rmid_forced", "value": "1"}],
+                    },
+                }),
+                vec![],
+            ),
+            (
+                json!({"securityContext": sysctl("")}),
+                vec!["s.securityContext.sysctls[0].name: Required value"],
+            ),
             (
                 json!({"securityContext": sysctl("A")}),
-                vec!["s.securityContext.sysctls[0].name: Invalid value: \"A\": must have at most 253"],
+                vec![
+                    "s.securityContext.sysctls[0].name: Invalid value: \"A\": must have at most \
+                     253",
+                ],
             ),
             (
                 json!({"hostNetwork": true, "securityContext": sysctl("net.ipv4.tcp_syncookies")}),
                 vec![
-                    "s.securityContext.sysctls[0].name: Invalid value: \"net.ipv4.tcp_syncookies\": may not be specified when 'hostNetwork' is true",
+                    "s.securityContext.sysctls[0].name: Invalid value: \
+                     \"net.ipv4.tcp_syncookies\": may not be specified when 'hostNetwork' is true",
                 ],
             ),
             (
@@ -196,10 +276,18 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let actual = pod_errors(spec.clone());
-            assert!(actual.len() == expected.len() && actual.iter().zip(&expected).all(|(f, e)| f.starts_with(e)), "{spec} {actual:#?}");
+            assert!(
+                actual.len() == expected.len()
+                    && actual.iter().zip(&expected).all(|(f, e)| f.starts_with(e)),
+                "{spec} {actual:#?}"
+            );
         }
         let mut errors = vec![];
-        let context = json!({"allowPrivilegeEscalation": false, "privileged": true, "capabilities": {"add": ["SYS_ADMIN"]}});
+        let context = json!({
+            "allowPrivilegeEscalation": false,
+            "privileged": true,
+            "capabilities": {"add": ["SYS_ADMIN"]},
+        });
         validate_container(&context, "c", &mut errors);
         assert_eq!(
             errors.iter().map(ToString::to_string).collect::<Vec<_>>(),

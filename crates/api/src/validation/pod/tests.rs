@@ -1,15 +1,16 @@
 //! Tests for Pod create, update and status validation.
 #![allow(clippy::unwrap_used)]
 
+use piecework_json::{Value, json};
+
 use crate::{
     kinds::{Kind, by_kind},
     validation::{
-        create,
-        fixtures::{assert_errors, pod, error_strings, with},
-        check_api_rules, status_update,
+        check_api_rules, create,
+        fixtures::{assert_errors, error_strings, pod, with},
+        status_update,
     },
 };
-use piecework_json::{Value, json};
 
 fn kind() -> &'static Kind {
     by_kind("v1", "Pod").unwrap()
@@ -18,8 +19,15 @@ fn kind() -> &'static Kind {
 #[test]
 fn validates_empty_dir_mode() {
     for (mode, is_rejected) in [(0o1777, false), (1777, true), (-1, true)] {
-        let pod = with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))]);
-        assert_eq!(error_strings(check_api_rules(kind(), &pod, None)).iter().any(|text| text.contains("emptyDir.mode")), is_rejected, "{mode}");
+        let pod =
+            with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))]);
+        assert_eq!(
+            error_strings(check_api_rules(kind(), &pod, None))
+                .iter()
+                .any(|text| text.contains("emptyDir.mode")),
+            is_rejected,
+            "{mode}"
+        );
     }
 }
 
@@ -29,73 +37,132 @@ fn reports_invalid_fields() {
     let rows: Vec<(String, Value, Vec<&str>)> = vec![
         ("/spec/containers".into(), json!([]), vec!["spec.containers: Required value"]),
         (format!("{c}/name"), json!(""), vec!["spec.containers[0].name: Required value"]),
-        (format!("{c}/name"), json!("A_b"), vec!["spec.containers[0].name: Invalid value: \"A_b\": a lowercase RFC 1123 label"]),
+        (
+            format!("{c}/name"),
+            json!("A_b"),
+            vec!["spec.containers[0].name: Invalid value: \"A_b\": a lowercase RFC 1123 label"],
+        ),
         (format!("{c}/image"), json!(""), vec!["spec.containers[0].image: Required value"]),
         (format!("{c}/image"), json!(" x"), vec!["spec.containers[0].image: Invalid"]),
-        (format!("{c}/imagePullPolicy"), json!("Odd"), vec!["spec.containers[0].imagePullPolicy: Unsupported"]),
-        (format!("{c}/terminationMessagePolicy"), json!("Odd"), vec!["spec.containers[0].terminationMessagePolicy: Unsupported"]),
+        (
+            format!("{c}/imagePullPolicy"),
+            json!("Odd"),
+            vec!["spec.containers[0].imagePullPolicy: Unsupported"],
+        ),
+        (
+            format!("{c}/terminationMessagePolicy"),
+            json!("Odd"),
+            vec!["spec.containers[0].terminationMessagePolicy: Unsupported"],
+        ),
         (
             "/spec/restartPolicy".into(),
             json!("Odd"),
-            vec!["spec.restartPolicy: Unsupported value: \"Odd\": supported values: \"Always\", \"OnFailure\", \"Never\""],
+            vec![
+                "spec.restartPolicy: Unsupported value: \"Odd\": supported values: \"Always\", \
+                 \"OnFailure\", \"Never\"",
+            ],
         ),
         (
             "/spec/activeDeadlineSeconds".into(),
             json!(0),
-            vec!["spec.activeDeadlineSeconds: Invalid value: 0: must be between 1 and 2147483647, inclusive"],
+            vec![
+                "spec.activeDeadlineSeconds: Invalid value: 0: must be between 1 and 2147483647, \
+                 inclusive",
+            ],
         ),
         ("/spec/hostname".into(), json!("a.b"), vec!["spec.hostname: Invalid"]),
         (
             "/spec/nodeSelector".into(),
             json!({"-": "ok", "k": "-"}),
-            vec!["spec.nodeSelector: Invalid value: \"-\"", "spec.nodeSelector: Invalid value: \"-\""],
+            vec![
+                "spec.nodeSelector: Invalid value: \"-\"",
+                "spec.nodeSelector: Invalid value: \"-\"",
+            ],
         ),
         (
             format!("{c}/env"),
             json!([{"name": "", "value": "x"}, {"name": "A=B"}]),
-            vec!["spec.containers[0].env[0].name: Required", "spec.containers[0].env[1].name: Invalid"],
-        ),
-        (format!("{c}/env"), json!([{"name": "A", "valueFrom": {}}]), vec!["spec.containers[0].env[0].valueFrom: Invalid"]),
-        (
-            format!("{c}/env"),
-            json!([{"name": "A", "value": "x", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}}}]),
-            vec!["spec.containers[0].env[0].valueFrom: Invalid value: \"\": may not be specified when `value` is not empty"],
-        ),
-        (
-            format!("{c}/env"),
-            json!([{"name": "A", "valueFrom": {"fieldRef": {"apiVersion": "v2", "fieldPath": "spec.odd"}}}]),
             vec![
-                "spec.containers[0].env[0].valueFrom.fieldRef.fieldPath: Invalid value: \"spec.odd\": error converting fieldPath: unsupported pod version: v2",
+                "spec.containers[0].env[0].name: Required",
+                "spec.containers[0].env[1].name: Invalid",
             ],
         ),
-        (format!("{c}/env"), json!([{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['a/b']"}}}]), vec![]),
         (
             format!("{c}/env"),
-            json!([{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu", "divisor": "1m"}}}]),
+            json!([{"name": "A", "valueFrom": {}}]),
+            vec!["spec.containers[0].env[0].valueFrom: Invalid"],
+        ),
+        (
+            format!("{c}/env"),
+            json!([{
+                "name": "A",
+                "value": "x",
+                "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}},
+            }]),
+            vec![
+                "spec.containers[0].env[0].valueFrom: Invalid value: \"\": may not be specified \
+                 when `value` is not empty",
+            ],
+        ),
+        (
+            format!("{c}/env"),
+            json!([{
+                "name": "A",
+                "valueFrom": {"fieldRef": {"apiVersion": "v2", "fieldPath": "spec.odd"}},
+            }]),
+            vec![
+                "spec.containers[0].env[0].valueFrom.fieldRef.fieldPath: Invalid value: \
+                 \"spec.odd\": error converting fieldPath: unsupported pod version: v2",
+            ],
+        ),
+        (
+            format!("{c}/env"),
+            json!([{
+                "name": "A",
+                "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['a/b']"}},
+            }]),
             vec![],
         ),
         (
             format!("{c}/env"),
-            json!([{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": "limits.gpu", "divisor": "7"}}}]),
+            json!([{
+                "name": "A",
+                "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu", "divisor": "1m"}},
+            }]),
+            vec![],
+        ),
+        (
+            format!("{c}/env"),
+            json!([{
+                "name": "A",
+                "valueFrom": {"resourceFieldRef": {"resource": "limits.gpu", "divisor": "7"}},
+            }]),
             vec!["spec.containers[0].env[0].valueFrom.resourceFieldRef.resource: Unsupported"],
         ),
         (
             format!("{c}/env"),
             json!([{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "", "key": "a/b"}}}]),
             vec![
-                "spec.containers[0].env[0].valueFrom.configMapKeyRef.name: Invalid value: \"\": a lowercase RFC 1123 subdomain",
+                "spec.containers[0].env[0].valueFrom.configMapKeyRef.name: Invalid value: \"\": a \
+                 lowercase RFC 1123 subdomain",
                 "spec.containers[0].env[0].valueFrom.configMapKeyRef.key: Invalid",
             ],
         ),
         (format!("{c}/envFrom"), json!([{}]), vec!["spec.containers[0].envFrom: Invalid"]),
         (format!("{c}/envFrom"), json!([{"prefix": "A_", "secretRef": {"name": "s"}}]), vec![]),
-        (format!("{c}/ports"), json!([{"containerPort": 0}]), vec!["spec.containers[0].ports[0].containerPort: Required"]),
+        (
+            format!("{c}/ports"),
+            json!([{"containerPort": 0}]),
+            vec!["spec.containers[0].ports[0].containerPort: Required"],
+        ),
         (
             format!("{c}/ports"),
             json!([{"containerPort": 70000, "name": "UPPER", "protocol": "X"}]),
             vec![
-                "spec.containers[0].ports[0].name: Invalid value: \"UPPER\": must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)",
-                "spec.containers[0].ports[0].name: Invalid value: \"UPPER\": must contain at least one letter (a-z)",
+                "spec.containers[0].ports[0].name: Invalid value: \"UPPER\": must contain only \
+                 alpha-numeric characters (a-z, 0-9), and hyphens (-)",
+                "spec.containers[0].ports[0].name: Invalid value: \"UPPER\": must contain at \
+                 least one letter (a-z)",
                 "spec.containers[0].ports[0].containerPort: Invalid",
                 "spec.containers[0].ports[0].protocol: Unsupported",
             ],
@@ -107,7 +174,10 @@ fn reports_invalid_fields() {
         ),
         (
             format!("{c}/ports"),
-            json!([{"containerPort": 1, "hostPort": 9, "protocol": "TCP"}, {"containerPort": 2, "hostPort": 9, "protocol": "TCP"}]),
+            json!([
+                {"containerPort": 1, "hostPort": 9, "protocol": "TCP"},
+                {"containerPort": 2, "hostPort": 9, "protocol": "TCP"}
+            ]),
             vec!["spec.containers[0].ports[1].hostPort: Duplicate value: \"TCP//9\""],
         ),
         (
@@ -118,19 +188,30 @@ fn reports_invalid_fields() {
         (
             format!("{c}/resources"),
             json!({"limits": {"cpu": "1"}, "requests": {"cpu": "2"}}),
-            vec!["spec.containers[0].resources.requests: Invalid value: \"2\": must be less than or equal to cpu limit of 1"],
+            vec![
+                "spec.containers[0].resources.requests: Invalid value: \"2\": must be less than \
+                 or equal to cpu limit of 1",
+            ],
         ),
         (
             format!("{c}/resources"),
             json!({"limits": {"memory": "-1", "cpu": "x", "odd": "1"}}),
             vec![
-                "spec.containers[0].resources.limits[cpu]: Invalid value: \"x\": quantities must match",
-                "spec.containers[0].resources.limits[memory]: Invalid value: \"-1\": must be greater than or equal to 0",
-                "spec.containers[0].resources.limits[odd]: Invalid value: \"odd\": must be a standard resource type or fully qualified",
-                "spec.containers[0].resources.limits[odd]: Invalid value: \"odd\": must be a standard resource for containers",
+                "spec.containers[0].resources.limits[cpu]: Invalid value: \"x\": quantities must \
+                 match",
+                "spec.containers[0].resources.limits[memory]: Invalid value: \"-1\": must be \
+                 greater than or equal to 0",
+                "spec.containers[0].resources.limits[odd]: Invalid value: \"odd\": must be a \
+                 standard resource type or fully qualified",
+                "spec.containers[0].resources.limits[odd]: Invalid value: \"odd\": must be a \
+                 standard resource for containers",
             ],
         ),
-        (format!("{c}/securityContext"), json!({"runAsUser": -1}), vec!["spec.containers[0].securityContext.runAsUser: Invalid"]),
+        (
+            format!("{c}/securityContext"),
+            json!({"runAsUser": -1}),
+            vec!["spec.containers[0].securityContext.runAsUser: Invalid"],
+        ),
         (
             format!("{c}/securityContext"),
             json!({"seccompProfile": {"type": "Localhost"}}),
@@ -139,14 +220,25 @@ fn reports_invalid_fields() {
         (
             format!("{c}/securityContext"),
             json!({"privileged": true, "allowPrivilegeEscalation": false}),
-            vec!["spec.containers[0].securityContext: Invalid value: {\"Capabilities\":null,\"Privileged\":true"],
+            vec![
+                "spec.containers[0].securityContext: Invalid value: \
+                 {\"Capabilities\":null,\"Privileged\":true",
+            ],
         ),
         (
             "/spec/volumes".into(),
-            json!([{"name": "A", "emptyDir": {}}, {"name": "b", "emptyDir": {}}, {"name": "b", "emptyDir": {}}]),
+            json!([
+                {"name": "A", "emptyDir": {}},
+                {"name": "b", "emptyDir": {}},
+                {"name": "b", "emptyDir": {}}
+            ]),
             vec!["spec.volumes[0].name: Invalid", "spec.volumes[2].name: Duplicate"],
         ),
-        ("/spec/volumes".into(), json!([{"name": "a"}]), vec!["spec.volumes[0]: Required value: must specify a volume type"]),
+        (
+            "/spec/volumes".into(),
+            json!([{"name": "a"}]),
+            vec!["spec.volumes[0]: Required value: must specify a volume type"],
+        ),
         (
             "/spec/volumes".into(),
             json!([{"name": "a", "emptyDir": {}, "hostPath": {"path": "/x"}}]),
@@ -155,11 +247,17 @@ fn reports_invalid_fields() {
         (
             "/spec/volumes".into(),
             json!([{"name": "a", "hostPath": {"path": "/a/../b", "type": "Odd"}}]),
-            vec!["spec.volumes[0].hostPath.path: Invalid", "spec.volumes[0].hostPath.type: Unsupported"],
+            vec![
+                "spec.volumes[0].hostPath.path: Invalid",
+                "spec.volumes[0].hostPath.type: Unsupported",
+            ],
         ),
         (
             "/spec/volumes".into(),
-            json!([{"name": "a", "secret": {"defaultMode": 512, "items": [{"key": "", "path": "../x"}]}}]),
+            json!([{
+                "name": "a",
+                "secret": {"defaultMode": 512, "items": [{"key": "", "path": "../x"}]},
+            }]),
             vec![
                 "spec.volumes[0].secret.secretName: Required",
                 "spec.volumes[0].secret.defaultMode: Invalid",
@@ -172,7 +270,11 @@ fn reports_invalid_fields() {
             json!([{"key": "k", "operator": "Exists", "value": "v"}]),
             vec!["spec.tolerations[0].operator: Invalid value: \"v\""],
         ),
-        ("/spec/tolerations".into(), json!([{"operator": "Equal"}]), vec!["spec.tolerations[0].operator: Invalid"]),
+        (
+            "/spec/tolerations".into(),
+            json!([{"operator": "Equal"}]),
+            vec!["spec.tolerations[0].operator: Invalid"],
+        ),
         (
             "/spec/tolerations".into(),
             json!([{"key": "k", "effect": "NoSchedule", "tolerationSeconds": 5}]),
@@ -180,21 +282,36 @@ fn reports_invalid_fields() {
         ),
         (
             "/spec/affinity".into(),
-            json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": []},
-                "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 0, "preference": {"matchExpressions": [{"key": "k", "operator": "In"}]}}]}}),
+            json!({
+                "nodeAffinity": {
+                    "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": []},
+                    "preferredDuringSchedulingIgnoredDuringExecution": [{
+                        "weight": 0,
+                        "preference": {"matchExpressions": [{"key": "k", "operator": "In"}]},
+                    }],
+                },
+            }),
             vec![
                 "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms: Required",
                 "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight: Invalid",
                 "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference.matchExpressions[0].values: Required",
             ],
         ),
-        ("/spec/ephemeralContainers".into(), json!([{"name": "e", "image": "i"}]), vec!["spec.ephemeralContainers: Forbidden"]),
+        (
+            "/spec/ephemeralContainers".into(),
+            json!([{"name": "e", "image": "i"}]),
+            vec!["spec.ephemeralContainers: Forbidden"],
+        ),
         ("/metadata/name".into(), json!("a/b"), vec!["metadata.name: Invalid"]),
         ("/metadata/namespace".into(), json!(""), vec!["metadata.namespace: Required"]),
     ];
     for (pointer, value, expected) in rows {
         let case = format!("{pointer} {value}");
-        assert_errors(error_strings(check_api_rules(kind(), &with(pod(), &[(&pointer, value)]), None)), &expected, &case);
+        assert_errors(
+            error_strings(check_api_rules(kind(), &with(pod(), &[(&pointer, value)]), None)),
+            &expected,
+            &case,
+        );
     }
     assert_eq!(error_strings(create(kind(), &pod())), Vec::<String>::new());
 }
@@ -203,23 +320,65 @@ fn reports_invalid_fields() {
 #[test]
 fn example_job_pod_is_valid() {
     let template = crate::validation::fixtures::job()["spec"]["template"].clone();
-    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "pi", "uid": "U", "controller": true, "blockOwnerDeletion": true});
-    let object = json!({"apiVersion": "v1", "kind": "Pod", "spec": template["spec"],
-        "metadata": {"name": "pi-5rwd7", "generateName": "pi-", "namespace": "default", "uid": "V", "labels": template["metadata"]["labels"],
-            "finalizers": ["batch.kubernetes.io/job-tracking"], "ownerReferences": [owner]}});
+    let owner = json!({
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "name": "pi",
+        "uid": "U",
+        "controller": true,
+        "blockOwnerDeletion": true,
+    });
+    let object = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "spec": template["spec"],
+        "metadata": {
+            "name": "pi-5rwd7",
+            "generateName": "pi-",
+            "namespace": "default",
+            "uid": "V",
+            "labels": template["metadata"]["labels"],
+            "finalizers": ["batch.kubernetes.io/job-tracking"],
+            "ownerReferences": [owner],
+        },
+    });
     let created = crate::validation::fixtures::prepare("v1", "Pod", object);
     assert_errors(error_strings(create(kind(), &created)), &[], "pi-5rwd7");
     let tracked = with(created.clone(), &[("/metadata/finalizers", json!([]))]);
-    assert_errors(error_strings(crate::validation::update(kind(), &tracked, &created)), &[], "finalizer removed");
+    assert_errors(
+        error_strings(crate::validation::update(kind(), &tracked, &created)),
+        &[],
+        "finalizer removed",
+    );
 }
 
 #[test]
 fn names_and_mounts_are_unique() {
-    let spec = json!([{"name": "c", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/a"}, {"name": "v", "mountPath": "/a"}]}, {"name": "c", "image": "i"}]);
-    let actual = check_api_rules(kind(), &with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {}}])), ("/spec/containers", spec)]), None);
+    let spec = json!([
+        {
+            "name": "c",
+            "image": "i",
+            "volumeMounts": [{"name": "v", "mountPath": "/a"}, {"name": "v", "mountPath": "/a"}],
+        },
+        {"name": "c", "image": "i"}
+    ]);
+    let actual = check_api_rules(
+        kind(),
+        &with(
+            pod(),
+            &[
+                ("/spec/volumes", json!([{"name": "v", "emptyDir": {}}])),
+                ("/spec/containers", spec),
+            ],
+        ),
+        None,
+    );
     assert_errors(
         error_strings(actual),
-        &["spec.containers[0].volumeMounts[1].mountPath: Invalid", "spec.containers[1].name: Duplicate value: \"c\""],
+        &[
+            "spec.containers[0].volumeMounts[1].mountPath: Invalid",
+            "spec.containers[1].name: Duplicate value: \"c\"",
+        ],
         "unique",
     );
 }
@@ -232,29 +391,67 @@ fn updates() {
         (
             "/spec/activeDeadlineSeconds",
             json!(15),
-            vec!["spec.activeDeadlineSeconds: Invalid value: 15: must be less than or equal to previous value"],
+            vec![
+                "spec.activeDeadlineSeconds: Invalid value: 15: must be less than or equal to \
+                 previous value",
+            ],
         ),
-        ("/spec/activeDeadlineSeconds", json!(null), vec!["spec.activeDeadlineSeconds: Invalid value: null"]),
+        (
+            "/spec/activeDeadlineSeconds",
+            json!(null),
+            vec!["spec.activeDeadlineSeconds: Invalid value: null"],
+        ),
         ("/metadata/labels", json!({"a": "b"}), vec![]),
-        ("/spec/nodeName", json!("n"), vec!["spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`"]),
+        (
+            "/spec/nodeName",
+            json!("n"),
+            vec![
+                "spec: Forbidden: pod updates may not change fields other than \
+                 `spec.containers[*].image`",
+            ],
+        ),
         ("/spec/containers/0/command", json!(["x"]), vec!["spec: Forbidden"]),
         ("/spec/terminationGracePeriodSeconds", json!(1), vec!["spec: Forbidden"]),
-        ("/spec/containers", json!([]), vec!["spec.containers: Required", "spec.containers: Forbidden"]),
+        (
+            "/spec/containers",
+            json!([]),
+            vec!["spec.containers: Required", "spec.containers: Forbidden"],
+        ),
         ("/spec/tolerations", json!([]), vec!["spec.tolerations: Forbidden"]),
     ];
     let old = with(pod(), &[("/spec/activeDeadlineSeconds", json!(10))]);
     for (pointer, value, expected) in rows {
         let case = format!("{pointer} {value}");
-        assert_errors(error_strings(check_api_rules(kind(), &with(old.clone(), &[(pointer, value)]), Some(&old))), &expected, &case);
+        assert_errors(
+            error_strings(check_api_rules(
+                kind(),
+                &with(old.clone(), &[(pointer, value)]),
+                Some(&old),
+            )),
+            &expected,
+            &case,
+        );
     }
     let mut extended = old.clone();
-    extended["spec"]["tolerations"].as_array_mut().unwrap().push(json!({"key": "k", "operator": "Exists"}));
-    assert_errors(error_strings(check_api_rules(kind(), &extended, Some(&old))), &[], "an additional toleration");
+    extended["spec"]["tolerations"]
+        .as_array_mut()
+        .unwrap()
+        .push(json!({"key": "k", "operator": "Exists"}));
+    assert_errors(
+        error_strings(check_api_rules(kind(), &extended, Some(&old))),
+        &[],
+        "an additional toleration",
+    );
 }
 
 #[test]
 fn terminated_container_restarts_only_if_policy_allows() {
-    let status = |state: Value| json!({"phase": "Running", "containerStatuses": [{"name": "c", "state": state}]});
+    let status = |state: Value| {
+        json!({
+            "phase": "Running",
+            "containerStatuses": [{"name": "c", "state": state}],
+        })
+    };
     let terminated = |code: i64| status(json!({"terminated": {"exitCode": code}}));
     for (policy, before, after, rejected) in [
         ("Never", terminated(1), status(json!({"running": {}})), true),
@@ -265,7 +462,8 @@ fn terminated_container_restarts_only_if_policy_allows() {
         ("Never", status(json!({"running": {}})), terminated(1), false),
     ] {
         let base = with(pod(), &[("/spec/restartPolicy", json!(policy))]);
-        let (old, new) = (with(base.clone(), &[("/status", before)]), with(base, &[("/status", after)]));
+        let (old, new) =
+            (with(base.clone(), &[("/status", before)]), with(base, &[("/status", after)]));
         assert_eq!(!status_update(kind(), &new, &old).is_empty(), rejected, "{policy}");
     }
     // A container's own rules and policy take precedence.
@@ -279,9 +477,17 @@ fn terminated_container_restarts_only_if_policy_allows() {
         let container = base["spec"]["containers"][0].as_object_mut().unwrap();
         container.extend(overrides.as_object().unwrap().clone());
         let name = container["name"].clone();
-        let status = |state: Value| json!({"phase": "Running", "containerStatuses": [{"name": name, "state": state}]});
+        let status = |state: Value| {
+            json!({
+                "phase": "Running",
+                "containerStatuses": [{"name": name, "state": state}],
+            })
+        };
         let terminated = status(json!({"terminated": {"exitCode": code}}));
-        let (old, new) = (with(base.clone(), &[("/status", terminated)]), with(base, &[("/status", status(json!({"running": {}})))]));
+        let (old, new) = (
+            with(base.clone(), &[("/status", terminated)]),
+            with(base, &[("/status", status(json!({"running": {}})))]),
+        );
         assert_eq!(!status_update(kind(), &new, &old).is_empty(), rejected, "{overrides} {code}");
     }
 }
@@ -289,22 +495,33 @@ fn terminated_container_restarts_only_if_policy_allows() {
 #[test]
 fn validates_status_fields() {
     let rows: Vec<(Value, Vec<&str>)> = vec![
-        (json!({"hostIP": "10.0.0.1", "hostIPs": [{"ip": "10.0.0.1"}], "observedGeneration": 1}), vec![]),
+        (
+            json!({"hostIP": "10.0.0.1", "hostIPs": [{"ip": "10.0.0.1"}], "observedGeneration": 1}),
+            vec![],
+        ),
         (
             json!({"hostIP": "10.0.0.2", "hostIPs": [{"ip": "10.0.0.1"}]}),
             vec!["status.hostIPs[0].ip: Invalid value: \"10.0.0.1\": must be equal to `hostIP`"],
         ),
-        (json!({"observedGeneration": -1}), vec!["status.observedGeneration: Invalid value: -1: must be a non-negative integer"]),
+        (
+            json!({"observedGeneration": -1}),
+            vec!["status.observedGeneration: Invalid value: -1: must be a non-negative integer"],
+        ),
         (
             json!({"podIPs": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}]}),
             vec![
-                "status.podIPs: Invalid value: [{\"ip\":\"10.0.0.1\"},{\"ip\":\"10.0.0.2\"}]: may specify no more than one IP for each IP family",
+                "status.podIPs: Invalid value: [{\"ip\":\"10.0.0.1\"},{\"ip\":\"10.0.0.2\"}]: may \
+                 specify no more than one IP for each IP family",
             ],
         ),
     ];
     let old = with(pod(), &[("/status", json!({}))]);
     for (status, expected) in rows {
-        let actual = error_strings(status_update(kind(), &with(old.clone(), &[("/status", status.clone())]), &old));
+        let actual = error_strings(status_update(
+            kind(),
+            &with(old.clone(), &[("/status", status.clone())]),
+            &old,
+        ));
         assert_errors(actual, &expected, &status.to_string());
     }
 }

@@ -1,31 +1,40 @@
 //! Validates Pod spec and status updates (spec/jobs.md 9.10).
 
+use std::collections::BTreeSet;
+
+use piecework_json::{Text, Value};
+
 use super::{annotations, dns, gated_placement};
 use crate::{
     names,
     status::FieldError,
     validation::meta::fields::{int, list, text},
 };
-use piecework_json::{Text, Value};
-use std::collections::BTreeSet;
 
 /// The mutable fields, as listed in the error for any other change.
-const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only \
-     additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 /// Built-in condition types, whose names are not validated.
 const SYSTEM_CONDITIONS: &[&str] = &["PodScheduled", "Ready", "Initialized"];
 
 /// Validates a spec update by resetting the mutable fields to their old values and rejecting any
 /// remaining difference.
 pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    annotations::validate_update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", errors);
+    annotations::validate_update(
+        &new["metadata"]["annotations"],
+        &old["metadata"]["annotations"],
+        "metadata.annotations",
+        errors,
+    );
     let (new, old) = (&new["spec"], &old["spec"]);
     if new == old {
         return;
     }
     for field in ["containers", "initContainers"] {
         if list(new, field).len() != list(old, field).len() {
-            errors.push(FieldError::forbidden(format!("spec.{field}"), "pod updates may not add or remove containers"));
+            errors.push(FieldError::forbidden(
+                format!("spec.{field}"),
+                "pod updates may not add or remove containers",
+            ));
             return;
         }
     }
@@ -46,7 +55,10 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     if !list(old, "schedulingGates").is_empty() {
         gated_placement::validate_update(new, old, errors);
         copy_field(&mut comparable, old, "nodeSelector");
-        if ["podAffinity", "podAntiAffinity"].iter().all(|field| new["affinity"][*field] == old["affinity"][*field]) {
+        if ["podAffinity", "podAntiAffinity"]
+            .iter()
+            .all(|field| new["affinity"][*field] == old["affinity"][*field])
+        {
             copy_field(&mut comparable, old, "affinity");
         }
     }
@@ -57,7 +69,10 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let mut differences = String::new();
     write_diff(&comparable, old, "", &mut differences);
     if !differences.is_empty() {
-        errors.push(FieldError::forbidden("spec", format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{differences}")));
+        errors.push(FieldError::forbidden(
+            "spec",
+            format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{differences}"),
+        ));
     }
 }
 
@@ -77,7 +92,8 @@ fn write_diff(new: &Value, old: &Value, path: &str, lines: &mut String) {
         (Value::Object(after), Value::Object(before)) => {
             let fields: BTreeSet<&Text> = after.keys().chain(before.keys()).collect();
             for field in fields {
-                let path = if path.is_empty() { field.to_string() } else { format!("{path}.{field}") };
+                let path =
+                    if path.is_empty() { field.to_string() } else { format!("{path}.{field}") };
                 write_diff(&new[field.as_str()], &old[field.as_str()], &path, lines);
             }
         }
@@ -87,7 +103,9 @@ fn write_diff(new: &Value, old: &Value, path: &str, lines: &mut String) {
             }
         }
         _ => {
-            for (sign, value) in [('-', old), ('+', new)].into_iter().filter(|(_, value)| !value.is_null()) {
+            for (sign, value) in
+                [('-', old), ('+', new)].into_iter().filter(|(_, value)| !value.is_null())
+            {
                 lines.push_str(&format!("{sign} \t{path}: {value},\n"));
             }
         }
@@ -101,7 +119,11 @@ fn validate_deadline(new: &Value, old: &Value, errors: &mut Vec<FieldError>) -> 
     let before = int(old, "activeDeadlineSeconds");
     let Some(after) = int(new, "activeDeadlineSeconds") else {
         if before.is_some() {
-            errors.push(FieldError::invalid(path, Value::Null, "must not update from a positive integer to nil value"));
+            errors.push(FieldError::invalid(
+                path,
+                Value::Null,
+                "must not update from a positive integer to nil value",
+            ));
         }
         return true;
     };
@@ -119,17 +141,30 @@ fn validate_deadline(new: &Value, old: &Value, errors: &mut Vec<FieldError>) -> 
 
 /// Checks that existing tolerations are unchanged, except for `tolerationSeconds`.
 fn validate_tolerations(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let key = |toleration: &Value| ["key", "operator", "value", "effect"].map(|field| text(toleration, field).to_owned());
+    let key = |toleration: &Value| {
+        ["key", "operator", "value", "effect"].map(|field| text(toleration, field).to_owned())
+    };
     let after: BTreeSet<_> = list(new, "tolerations").iter().map(key).collect();
     if !list(old, "tolerations").iter().all(|before| after.contains(&key(before))) {
-        errors.push(FieldError::forbidden("spec.tolerations", "existing toleration can not be modified except its tolerationSeconds"));
+        errors.push(FieldError::forbidden(
+            "spec.tolerations",
+            "existing toleration can not be modified except its tolerationSeconds",
+        ));
     }
 }
 
 fn validate_scheduling_gates(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let before: BTreeSet<&str> = list(old, "schedulingGates").iter().map(|gate| text(gate, "name")).collect();
-    for (index, gate) in list(new, "schedulingGates").iter().enumerate().filter(|(_, gate)| !before.contains(text(gate, "name"))) {
-        let message = format!("only deletion is allowed, but found new scheduling gate '{}'", text(gate, "name"));
+    let before: BTreeSet<&str> =
+        list(old, "schedulingGates").iter().map(|gate| text(gate, "name")).collect();
+    for (index, gate) in list(new, "schedulingGates")
+        .iter()
+        .enumerate()
+        .filter(|(_, gate)| !before.contains(text(gate, "name")))
+    {
+        let message = format!(
+            "only deletion is allowed, but found new scheduling gate '{}'",
+            text(gate, "name")
+        );
         errors.push(FieldError::forbidden(format!("spec.schedulingGates[{index}].name"), message));
     }
 }
@@ -138,10 +173,16 @@ fn validate_scheduling_gates(new: &Value, old: &Value, errors: &mut Vec<FieldErr
 /// its own policy, then the Pod's.
 fn may_restart(pod_spec: &Value, name: &str, code: i64) -> bool {
     let containers = list(pod_spec, "initContainers").iter().chain(list(pod_spec, "containers"));
-    if containers.flat_map(|container| list(container, "restartPolicyRules")).any(|rule| rule["action"] == "RestartAllContainers") {
+    if containers
+        .flat_map(|container| list(container, "restartPolicyRules"))
+        .any(|rule| rule["action"] == "RestartAllContainers")
+    {
         return true;
     }
-    let container = list(pod_spec, "containers").iter().find(|container| container["name"] == name).unwrap_or(&Value::Null);
+    let container = list(pod_spec, "containers")
+        .iter()
+        .find(|container| container["name"] == name)
+        .unwrap_or(&Value::Null);
     let matches = |rule: &&Value| {
         let codes = &rule["exitCodes"];
         let listed = list(codes, "values").iter().any(|value| *value == code);
@@ -150,7 +191,9 @@ fn may_restart(pod_spec: &Value, name: &str, code: i64) -> bool {
     if let Some(rule) = list(container, "restartPolicyRules").iter().find(matches) {
         return rule["action"] == "Restart";
     }
-    let policy = Some(text(container, "restartPolicy")).filter(|value| !value.is_empty()).unwrap_or(text(pod_spec, "restartPolicy"));
+    let policy = Some(text(container, "restartPolicy"))
+        .filter(|value| !value.is_empty())
+        .unwrap_or(text(pod_spec, "restartPolicy"));
     policy == "Always" || (policy == "OnFailure" && code != 0)
 }
 
@@ -163,34 +206,68 @@ pub fn validate_status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         let kind = text(condition, "type");
         if !SYSTEM_CONDITIONS.contains(&kind) {
             let path = format!("status.conditions[{index}].Type");
-            errors.extend(names::qualified_name(kind).into_iter().map(|message| FieldError::invalid(&path, kind, message)));
+            errors.extend(
+                names::qualified_name(kind)
+                    .into_iter()
+                    .map(|message| FieldError::invalid(&path, kind, message)),
+            );
         }
     }
     let nominated = text(status, "nominatedNodeName");
     if !nominated.is_empty() && nominated != text(before, "nominatedNodeName") {
         let path = "status.nominatedNodeName";
-        errors.extend(names::dns_subdomain(nominated).into_iter().map(|message| FieldError::invalid(path, nominated, message)));
+        errors.extend(
+            names::dns_subdomain(nominated)
+                .into_iter()
+                .map(|message| FieldError::invalid(path, nominated, message)),
+        );
     }
-    if let Some(generation) = int(status, "observedGeneration").filter(|generation| *generation < 0) {
-        errors.push(FieldError::invalid("status.observedGeneration", generation, "must be a non-negative integer"));
+    if let Some(generation) = int(status, "observedGeneration").filter(|generation| *generation < 0)
+    {
+        errors.push(FieldError::invalid(
+            "status.observedGeneration",
+            generation,
+            "must be a non-negative integer",
+        ));
     }
     if text(status, "qosClass") != text(before, "qosClass") {
-        errors.push(FieldError::invalid("status.qosClass", text(status, "qosClass"), crate::validation::meta::metadata::IMMUTABLE));
+        errors.push(FieldError::invalid(
+            "status.qosClass",
+            text(status, "qosClass"),
+            crate::validation::meta::metadata::IMMUTABLE,
+        ));
     }
     for (index, before) in list(before, "containerStatuses").iter().enumerate() {
         let terminated = &before["state"]["terminated"];
-        if terminated.is_null() || may_restart(&old["spec"], text(before, "name"), terminated["exitCode"].as_i64().unwrap_or(0)) {
+        if terminated.is_null()
+            || may_restart(
+                &old["spec"],
+                text(before, "name"),
+                terminated["exitCode"].as_i64().unwrap_or(0),
+            )
+        {
             continue;
         }
         for after in list(status, "containerStatuses") {
             if after["name"] == before["name"] && after["state"]["terminated"].is_null() {
                 let path = format!("status.containerStatuses[{index}].state");
-                errors.push(FieldError::forbidden(path, "may not be transitioned to non-terminated state"));
+                errors.push(FieldError::forbidden(
+                    path,
+                    "may not be transitioned to non-terminated state",
+                ));
             }
         }
     }
-    if let Some(first) = list(status, "hostIPs").first().map(|first| text(first, "ip")).filter(|first| *first != text(status, "hostIP")) {
-        errors.push(FieldError::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
+    if let Some(first) = list(status, "hostIPs")
+        .first()
+        .map(|first| text(first, "ip"))
+        .filter(|first| *first != text(status, "hostIP"))
+    {
+        errors.push(FieldError::invalid(
+            "status.hostIPs[0].ip",
+            first,
+            "must be equal to `hostIP`",
+        ));
     }
     for field in ["podIPs", "hostIPs"] {
         validate_ips(list(status, field), field, errors);
@@ -205,6 +282,10 @@ fn validate_ips(ips: &[Value], field: &str, errors: &mut Vec<FieldError>) {
     let ipv6_count = ips.iter().filter(|item| text(item, "ip").contains(':')).count();
     if ipv6_count > 1 || ips.len() - ipv6_count > 1 {
         let message = "may specify no more than one IP for each IP family";
-        errors.push(FieldError::invalid(format!("status.{field}"), Value::from(ips.to_vec()), message));
+        errors.push(FieldError::invalid(
+            format!("status.{field}"),
+            Value::from(ips.to_vec()),
+            message,
+        ));
     }
 }

@@ -1,18 +1,29 @@
 //! Validates a Pod's volumes, in upstream's order and wording (spec/jobs.md 9.10). The contents of
 //! unsupported volume types are not checked.
 
+use std::collections::BTreeSet;
+
+use piecework_json::Value;
+
 use super::projected;
 use crate::{
     names,
     quantity::Quantity,
     status::FieldError,
-    validation::meta::fields::{int, list, one_of, is_present, text},
+    validation::meta::fields::{int, is_present, list, one_of, text},
 };
-use piecework_json::Value;
-use std::collections::BTreeSet;
 
 /// Valid values of `hostPath.type`.
-pub const HOST_PATH_TYPES: &[&str] = &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
+pub const HOST_PATH_TYPES: &[&str] = &[
+    "",
+    "BlockDevice",
+    "CharDevice",
+    "Directory",
+    "DirectoryOrCreate",
+    "File",
+    "FileOrCreate",
+    "Socket",
+];
 /// All permission bits.
 const MAX_MODE: i64 = 0o777;
 /// All permission bits plus the sticky bit, which an emptyDir may have.
@@ -64,7 +75,11 @@ pub fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) -> BTree
         if name.is_empty() {
             volume_errors.push(FieldError::required(&path, ""));
         } else {
-            volume_errors.extend(names::dns_label(name).into_iter().map(|message| FieldError::invalid(&path, name, message)));
+            volume_errors.extend(
+                names::dns_label(name)
+                    .into_iter()
+                    .map(|message| FieldError::invalid(&path, name, message)),
+            );
         }
         if usable.contains(name) {
             volume_errors.push(FieldError::duplicate(path, name));
@@ -85,12 +100,25 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
     };
     let (source, source_path) = (&volume[first], format!("{path}.{first}"));
     match first {
-        "emptyDir" if Quantity::parse(text(source, "sizeLimit")).is_ok_and(|limit| limit.is_negative()) => {
-            errors.push(FieldError::forbidden(format!("{source_path}.sizeLimit"), "SizeLimit field must be a valid resource quantity"));
+        "emptyDir"
+            if Quantity::parse(text(source, "sizeLimit"))
+                .is_ok_and(|limit| limit.is_negative()) =>
+        {
+            errors.push(FieldError::forbidden(
+                format!("{source_path}.sizeLimit"),
+                "SizeLimit field must be a valid resource quantity",
+            ));
         }
-        "emptyDir" if int(source, "mode").is_some_and(|mode| !(0..=MAX_DIRECTORY_MODE).contains(&mode)) => {
+        "emptyDir"
+            if int(source, "mode")
+                .is_some_and(|mode| !(0..=MAX_DIRECTORY_MODE).contains(&mode)) =>
+        {
             let message = "must be a number between 0 and 01777 (octal), both inclusive";
-            errors.push(FieldError::invalid(format!("{source_path}.mode"), source["mode"].clone(), message));
+            errors.push(FieldError::invalid(
+                format!("{source_path}.mode"),
+                source["mode"].clone(),
+                message,
+            ));
         }
         "hostPath" => validate_host_path(source, &source_path, errors),
         "secret" => validate_object_source(source, "secretName", &source_path, errors),
@@ -98,7 +126,11 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
         "persistentVolumeClaim" if text(source, "claimName").is_empty() => {
             errors.push(FieldError::required(format!("{source_path}.claimName"), ""));
         }
-        "ephemeral" => validate_claim_template(&source["volumeClaimTemplate"], &format!("{source_path}.volumeClaimTemplate"), errors),
+        "ephemeral" => validate_claim_template(
+            &source["volumeClaimTemplate"],
+            &format!("{source_path}.volumeClaimTemplate"),
+            errors,
+        ),
         "downwardAPI" => projected::validate_downward_api(source, &source_path, errors),
         "projected" => projected::validate(source, &source_path, errors),
         _ => {}
@@ -110,7 +142,10 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
             "cephfs" => "cephFS",
             other => other,
         };
-        errors.push(FieldError::forbidden(format!("{path}.{extra}"), "may not specify more than 1 volume type"));
+        errors.push(FieldError::forbidden(
+            format!("{path}.{extra}"),
+            "may not specify more than 1 volume type",
+        ));
     }
 }
 
@@ -119,9 +154,15 @@ fn validate_claim_template(template: &Value, path: &str, errors: &mut Vec<FieldE
         return errors.push(FieldError::required(path, ""));
     }
     let metadata_path = format!("{path}.metadata");
-    crate::validation::meta::metadata::validate_labels_and_annotations(&template["metadata"], &metadata_path, errors);
+    crate::validation::meta::metadata::validate_labels_and_annotations(
+        &template["metadata"],
+        &metadata_path,
+        errors,
+    );
     let is_set = |value: &Value| !(value.is_null() || *value == "" || *value == 0);
-    for (field, _) in crate::validation::meta::fields::entries(&template["metadata"]).filter(|(_, value)| is_set(value)) {
+    for (field, _) in crate::validation::meta::fields::entries(&template["metadata"])
+        .filter(|(_, value)| is_set(value))
+    {
         if !matches!(field.as_str(), "labels" | "annotations") {
             errors.push(FieldError::forbidden(format!("{metadata_path}.{field}"), "cannot be set"));
         }
@@ -138,7 +179,13 @@ pub fn validate_ephemeral_claim_names(pod: &Value, errors: &mut Vec<FieldError>)
     for (index, volume) in volumes().filter(|(_, volume)| is_present(volume, "ephemeral")) {
         let name = text(volume, "name");
         let claim = crate::volume_binding::ephemeral_claim_name(crate::meta::name(pod), name);
-        let invalid = |message| FieldError::invalid(format!("spec.volumes[{index}].name"), name, format!("PVC name {claim:?}: {message}"));
+        let invalid = |message| {
+            FieldError::invalid(
+                format!("spec.volumes[{index}].name"),
+                name,
+                format!("PVC name {claim:?}: {message}"),
+            )
+        };
         errors.extend(names::dns_subdomain(&claim).into_iter().map(invalid));
         generated.insert(claim);
     }
@@ -146,7 +193,11 @@ pub fn validate_ephemeral_claim_names(pod: &Value, errors: &mut Vec<FieldError>)
         let claim = text(&volume["persistentVolumeClaim"], "claimName");
         if generated.contains(claim) {
             let message = "must not reference a PVC that gets created for an ephemeral volume";
-            errors.push(FieldError::invalid(format!("spec.volumes[{index}].persistentVolumeClaim.claimName"), claim, message));
+            errors.push(FieldError::invalid(
+                format!("spec.volumes[{index}].persistentVolumeClaim.claimName"),
+                claim,
+                message,
+            ));
         }
     }
 }
@@ -183,7 +234,11 @@ pub(super) fn validate_key_to_path(item: &Value, path: &str, errors: &mut Vec<Fi
 /// Validates a file mode.
 pub(super) fn validate_mode(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
     if let Some(mode) = int(object, field).filter(|mode| !(0..=MAX_MODE).contains(mode)) {
-        errors.push(FieldError::invalid(format!("{path}.{field}"), mode, "must be a number between 0 and 0777 (octal), both inclusive"));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            mode,
+            "must be a number between 0 and 0777 (octal), both inclusive",
+        ));
     }
 }
 
@@ -202,10 +257,15 @@ pub(super) fn validate_file_path(item: &Value, path: &str, errors: &mut Vec<Fiel
 
 /// Checks that a path is relative and has no `..` component.
 pub(super) fn validate_relative_path(target: &str, path: &str) -> Vec<FieldError> {
-    let absolute = target.starts_with('/').then(|| FieldError::invalid(path, target, "must be a relative path"));
+    let absolute = target
+        .starts_with('/')
+        .then(|| FieldError::invalid(path, target, "must be a relative path"));
     absolute.into_iter().chain(reject_parent_components(target, path)).collect()
 }
 
 fn reject_parent_components(target: &str, path: &str) -> Option<FieldError> {
-    target.split('/').any(|part| part == "..").then(|| FieldError::invalid(path, target, "must not contain '..'"))
+    target
+        .split('/')
+        .any(|part| part == "..")
+        .then(|| FieldError::invalid(path, target, "must not contain '..'"))
 }

@@ -1,22 +1,27 @@
 //! Validates `policy/v1` PodDisruptionBudgets.
 
+use piecework_json::Value;
+
 use crate::{
     status::FieldError,
     validation::meta::{
-        fields::{NON_NEGATIVE, one_of_strict, non_negative, is_present},
+        fields::{NON_NEGATIVE, is_present, non_negative, one_of_strict},
         metadata,
     },
 };
-use piecework_json::Value;
 
-const PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is \
-                          '[0-9]+%')";
+const PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending \
+     '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
 /// Validates a budget's spec.
 pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
     let spec = &budget["spec"];
     if is_present(spec, "minAvailable") && is_present(spec, "maxUnavailable") {
-        errors.push(FieldError::invalid("spec", spec.clone(), "minAvailable and maxUnavailable cannot be both set"));
+        errors.push(FieldError::invalid(
+            "spec",
+            spec.clone(),
+            "minAvailable and maxUnavailable cannot be both set",
+        ));
     }
     for field in ["minAvailable", "maxUnavailable"] {
         validate_count_or_percent(&spec[field], &format!("spec.{field}"), errors);
@@ -24,7 +29,13 @@ pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
     if is_present(spec, "selector") {
         metadata::validate_selector(&spec["selector"], "spec.selector", errors);
     }
-    one_of_strict(spec, "spec", "unhealthyPodEvictionPolicy", &["AlwaysAllow", "IfHealthyBudget"], errors);
+    one_of_strict(
+        spec,
+        "spec",
+        "unhealthyPodEvictionPolicy",
+        &["AlwaysAllow", "IfHealthyBudget"],
+        errors,
+    );
 }
 
 /// Checks that the status counters are non-negative.
@@ -41,10 +52,17 @@ fn validate_count_or_percent(value: &Value, path: &str, errors: &mut Vec<FieldEr
             errors.push(FieldError::invalid(path, value.clone(), NON_NEGATIVE));
         }
         Value::String(text) => {
-            match text.strip_suffix('%').filter(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())) {
+            match text
+                .strip_suffix('%')
+                .filter(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()))
+            {
                 None => errors.push(FieldError::invalid(path, text.as_str(), PERCENTAGE)),
                 Some(digits) if digits.parse::<u32>().map_or(true, |percent| percent > 100) => {
-                    errors.push(FieldError::invalid(path, text.as_str(), "must not be greater than 100%"));
+                    errors.push(FieldError::invalid(
+                        path,
+                        text.as_str(),
+                        "must not be greater than 100%",
+                    ));
                 }
                 Some(_) => {}
             }
@@ -55,8 +73,9 @@ fn validate_count_or_percent(value: &Value, path: &str, errors: &mut Vec<FieldEr
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn validates_spec() {
@@ -64,17 +83,33 @@ mod tests {
             (json!({"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}}), ""),
             (json!({"maxUnavailable": "50%"}), ""),
             (json!({"minAvailable": 1, "maxUnavailable": 1}), "cannot be both set"),
-            (json!({"minAvailable": -1}), "spec.minAvailable: Invalid value: -1: must be greater than or equal to 0"),
-            (json!({"maxUnavailable": "101%"}), "spec.maxUnavailable: Invalid value: \"101%\": must not be greater than 100%"),
+            (
+                json!({"minAvailable": -1}),
+                "spec.minAvailable: Invalid value: -1: must be greater than or equal to 0",
+            ),
+            (
+                json!({"maxUnavailable": "101%"}),
+                "spec.maxUnavailable: Invalid value: \"101%\": must not be greater than 100%",
+            ),
             (json!({"maxUnavailable": "x"}), "a valid percent string"),
             (json!({"selector": {"matchLabels": {"a b": "c"}}}), "spec.selector"),
-            (json!({"unhealthyPodEvictionPolicy": "Never"}), "spec.unhealthyPodEvictionPolicy: Unsupported value"),
+            (
+                json!({"unhealthyPodEvictionPolicy": "Never"}),
+                "spec.unhealthyPodEvictionPolicy: Unsupported value",
+            ),
         ];
         for (spec, expected) in rows {
             let mut errors = Vec::new();
             validate(&json!({"spec": spec}), &mut errors);
-            let text = errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect::<Vec<_>>().join("; ");
-            assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{spec}: {text}");
+            let text = errors
+                .iter()
+                .map(|error| format!("{}: {}", error.path, error.body()))
+                .collect::<Vec<_>>()
+                .join("; ");
+            assert!(
+                text.contains(expected) && text.is_empty() == expected.is_empty(),
+                "{spec}: {text}"
+            );
         }
     }
 }

@@ -45,12 +45,19 @@ const LEEWAY: i64 = 60;
 impl Claims {
     /// Checks audience and lifetime. Returns the matching `audiences`, or the reason for rejecting
     /// the token.
-    pub(super) fn validate(&self, now: Timestamp, audiences: &[String]) -> Result<Vec<String>, String> {
+    pub(super) fn validate(
+        &self,
+        now: Timestamp,
+        audiences: &[String],
+    ) -> Result<Vec<String>, String> {
         let targets: std::collections::BTreeSet<&String> = audiences.iter().collect();
-        let matching: Vec<String> = self.aud.iter().filter(|audience| targets.contains(audience)).cloned().collect();
+        let matching: Vec<String> =
+            self.aud.iter().filter(|audience| targets.contains(audience)).cloned().collect();
         if matching.is_empty() {
             let (actual, expected) = (quote_list(&self.aud), quote_list(audiences));
-            return Err(format!("token audiences {actual} is invalid for the target audiences {expected}"));
+            return Err(format!(
+                "token audiences {actual} is invalid for the target audiences {expected}"
+            ));
         }
         let now = now.as_second();
         let rules = [
@@ -85,7 +92,13 @@ mod tests {
             iat: 100,
             iss: ISSUER.into(),
             jti: "j".into(),
-            kubernetes: PrivateClaims { namespace: "n".into(), node: None, pod: None, secret: None, serviceaccount: object() },
+            kubernetes: PrivateClaims {
+                namespace: "n".into(),
+                node: None,
+                pod: None,
+                secret: None,
+                serviceaccount: object(),
+            },
             nbf: 100,
             sub: "system:serviceaccount:n:a".into(),
         };
@@ -97,9 +110,24 @@ mod tests {
             (|_| {}, 261, &["x"], "service account token has expired"),
             (|_| {}, 40, &["x"], ""),
             (|_| {}, 39, &["x"], "service account token is not valid yet"),
-            (|claims| claims.iat = 300, 150, &["x"], "service account token is issued in the future"),
-            (|_| {}, 150, &["z"], r#"token audiences ["x" "y"] is invalid for the target audiences ["z"]"#),
-            (|_| {}, 150, &[], r#"token audiences ["x" "y"] is invalid for the target audiences []"#),
+            (
+                |claims| claims.iat = 300,
+                150,
+                &["x"],
+                "service account token is issued in the future",
+            ),
+            (
+                |_| {},
+                150,
+                &["z"],
+                r#"token audiences ["x" "y"] is invalid for the target audiences ["z"]"#,
+            ),
+            (
+                |_| {},
+                150,
+                &[],
+                r#"token audiences ["x" "y"] is invalid for the target audiences []"#,
+            ),
         ];
         for (change, now, audiences, message) in cases {
             let mut changed = claims.clone();

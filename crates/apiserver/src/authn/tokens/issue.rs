@@ -6,7 +6,7 @@ use piecework_json::Value;
 
 use super::{
     ISSUER,
-    claims::{Claims, PrivateClaims, ObjectRef},
+    claims::{Claims, ObjectRef, PrivateClaims},
     jwt, user_name,
 };
 use crate::{authn::Authenticator, error::ApiResult};
@@ -36,8 +36,16 @@ pub(crate) fn issue(
 
 /// Issues a token for a ServiceAccount token Secret. It stays valid until the Secret or the account
 /// is deleted.
-pub(crate) fn issue_for_secret(authenticator: &Authenticator, namespace: &str, account: &Value, secret: &Value) -> ApiResult<String> {
-    let object = |object: &Value| ObjectRef { name: meta::name(object).to_owned(), uid: meta::uid(object).to_owned() };
+pub(crate) fn issue_for_secret(
+    authenticator: &Authenticator,
+    namespace: &str,
+    account: &Value,
+    secret: &Value,
+) -> ApiResult<String> {
+    let object = |object: &Value| ObjectRef {
+        name: meta::name(object).to_owned(),
+        uid: meta::uid(object).to_owned(),
+    };
     let claims = PrivateClaims {
         namespace: namespace.to_owned(),
         node: None,
@@ -45,5 +53,11 @@ pub(crate) fn issue_for_secret(authenticator: &Authenticator, namespace: &str, a
         secret: Some(object(secret)),
         serviceaccount: object(account),
     };
-    issue(authenticator, claims, vec![ISSUER.to_owned()], MAX_EXPIRATION_SECONDS, authenticator.storage.now())
+    issue(
+        authenticator,
+        claims,
+        vec![ISSUER.to_owned()],
+        MAX_EXPIRATION_SECONDS,
+        authenticator.storage.now(),
+    )
 }

@@ -14,8 +14,10 @@ pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 /// Signs `claims` and returns the token.
 pub(super) fn encode(key: &TokenKey, claims: &Claims) -> Result<String, String> {
     // Kubernetes omits `typ`.
-    let header = Header { typ: None, kid: Some(key.id().to_owned()), ..Header::new(Algorithm::ES256) };
-    jsonwebtoken::encode(&header, claims, key.encoding_key()).map_err(|error| format!("failed to sign the token: {error}"))
+    let header =
+        Header { typ: None, kid: Some(key.id().to_owned()), ..Header::new(Algorithm::ES256) };
+    jsonwebtoken::encode(&header, claims, key.encoding_key())
+        .map_err(|error| format!("failed to sign the token: {error}"))
 }
 
 /// Verifies the issuer and signature of `token`. Error messages match those of Kubernetes.
@@ -58,7 +60,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        authn::tokens::claims::{PrivateClaims, ObjectRef},
+        authn::tokens::claims::{ObjectRef, PrivateClaims},
         pki::Pki,
     };
 
@@ -86,16 +88,25 @@ mod tests {
         let token = encode(&key, &claims).unwrap();
         assert_eq!(decode(&key, &token).as_ref(), Ok(&claims));
         // The token still verifies after the key is reloaded from disk.
-        assert_eq!(decode(&Pki::open(dir.path()).unwrap().token_key().unwrap(), &token).as_ref(), Ok(&claims));
+        assert_eq!(
+            decode(&Pki::open(dir.path()).unwrap().token_key().unwrap(), &token).as_ref(),
+            Ok(&claims)
+        );
         let parts: Vec<&str> = token.split('.').collect();
         // Tokens that are already in use have exactly this header.
-        assert_eq!(parts[0], URL_SAFE_NO_PAD.encode(json!({"alg": "ES256", "kid": key.id()}).to_string()));
+        assert_eq!(
+            parts[0],
+            URL_SAFE_NO_PAD.encode(json!({"alg": "ES256", "kid": key.id()}).to_string())
+        );
         // Algorithm confusion: an HMAC whose secret is the published key.
-        let coordinate = |name: &str| URL_SAFE_NO_PAD.decode(key.jwk()[name].as_str().unwrap()).unwrap();
-        let public_key = EncodingKey::from_secret(&[vec![4], coordinate("x"), coordinate("y")].concat());
+        let coordinate =
+            |name: &str| URL_SAFE_NO_PAD.decode(key.jwk()[name].as_str().unwrap()).unwrap();
+        let public_key =
+            EncodingKey::from_secret(&[vec![4], coordinate("x"), coordinate("y")].concat());
         let hmac = Header { kid: Some(key.id().into()), ..Header::new(Algorithm::HS256) };
         let none = URL_SAFE_NO_PAD.encode(json!({"alg": "none", "kid": key.id()}).to_string());
-        let changed = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&Claims { exp: 9, ..claims.clone() }).unwrap());
+        let changed = URL_SAFE_NO_PAD
+            .encode(serde_json::to_vec(&Claims { exp: 9, ..claims.clone() }).unwrap());
         let forged = [
             jsonwebtoken::encode(&hmac, &claims, &public_key).unwrap(),
             encode(&key, &Claims { iss: "https://example.com".into(), ..claims.clone() }).unwrap(),

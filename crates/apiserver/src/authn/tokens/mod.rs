@@ -26,9 +26,9 @@ const USER_PREFIX: &str = "system:serviceaccount:";
 
 /// Splits a ServiceAccount user name into namespace and name. Returns `None` for other users.
 pub(crate) fn parse_user_name(user: &str) -> Option<(&str, &str)> {
-    user.strip_prefix(USER_PREFIX)?
-        .split_once(':')
-        .filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty() && !name.contains(':'))
+    user.strip_prefix(USER_PREFIX)?.split_once(':').filter(|(namespace, name)| {
+        !namespace.is_empty() && !name.is_empty() && !name.contains(':')
+    })
 }
 
 /// Returns the groups of the ServiceAccounts in `namespace`.

@@ -47,7 +47,9 @@ pub(crate) async fn authenticate(
     ];
     for (kind, object) in bound_objects {
         let Some(object) = object else { continue };
-        if let Some(reason) = check_bound_object(authenticator, kind, &private.namespace, object).await? {
+        if let Some(reason) =
+            check_bound_object(authenticator, kind, &private.namespace, object).await?
+        {
             return Ok(Err(reason));
         }
     }
@@ -55,12 +57,26 @@ pub(crate) async fn authenticate(
 }
 
 /// Returns the reason for rejecting a token bound to `object`, if there is one.
-async fn check_bound_object(authenticator: &Authenticator, kind: &str, namespace: &str, object: &ObjectRef) -> ApiResult<Option<String>> {
+async fn check_bound_object(
+    authenticator: &Authenticator,
+    kind: &str,
+    namespace: &str,
+    object: &ObjectRef,
+) -> ApiResult<Option<String>> {
     let is_account = kind == "ServiceAccount";
-    let not_found = || if is_account { format!("serviceaccounts {:?} not found", object.name) } else { INVALIDATED.to_owned() };
+    let not_found = || {
+        if is_account {
+            format!("serviceaccounts {:?} not found", object.name)
+        } else {
+            INVALIDATED.to_owned()
+        }
+    };
     let Some(resource) = kinds::by_kind("v1", kind) else { return Ok(Some(not_found())) };
     let scope = Some(namespace).filter(|_| resource.namespaced());
-    let Some(found) = lookup::find(&authenticator.storage, resource, scope, &object.name).await? else { return Ok(Some(not_found())) };
+    let Some(found) = lookup::find(&authenticator.storage, resource, scope, &object.name).await?
+    else {
+        return Ok(Some(not_found()));
+    };
     let uid = meta::uid(&found.object);
     Ok(if uid != object.uid {
         let (label, claim) = match kind.to_lowercase() {
@@ -78,7 +94,9 @@ async fn check_bound_object(authenticator: &Authenticator, kind: &str, namespace
 }
 
 fn is_past_deletion_leeway(object: &Value, now: Timestamp) -> bool {
-    let deleted = object["metadata"]["deletionTimestamp"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
+    let deleted = object["metadata"]["deletionTimestamp"]
+        .as_str()
+        .and_then(|text| text.parse::<Timestamp>().ok());
     deleted.is_some_and(|deleted| deleted.duration_until(now) > DELETION_LEEWAY)
 }
 

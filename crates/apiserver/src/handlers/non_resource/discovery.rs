@@ -19,7 +19,8 @@ use crate::{
 };
 
 const AGGREGATED_V2: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-const AGGREGATED_V2BETA1: &str = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
+const AGGREGATED_V2BETA1: &str =
+    "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
 
 /// Group priority, as upstream. It decides which group wins for an ambiguous resource name and the
 /// output order of `kubectl get all`.
@@ -67,7 +68,8 @@ struct DocumentVariants {
 impl Document {
     pub(crate) fn new(content_type: &'static str, body: Vec<u8>) -> Self {
         let digest = hex::encode_upper(&Sha256::digest(&body)[..]);
-        let etag = HeaderValue::from_str(&format!("\"{digest}\"")).unwrap_or(HeaderValue::from_static("\"0\""));
+        let etag = HeaderValue::from_str(&format!("\"{digest}\""))
+            .unwrap_or(HeaderValue::from_static("\"0\""));
         Document { content_type, body: Bytes::from(body), etag }
     }
 
@@ -79,7 +81,11 @@ impl Document {
     /// Responds with the document, or with 304 if the client's ETag matches.
     pub(crate) fn response(&self, headers: &HeaderMap) -> Response<Body> {
         let etag_matches = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| sent == self.etag);
-        let (code, body) = if etag_matches { (StatusCode::NOT_MODIFIED, Bytes::new()) } else { (StatusCode::OK, self.body.clone()) };
+        let (code, body) = if etag_matches {
+            (StatusCode::NOT_MODIFIED, Bytes::new())
+        } else {
+            (StatusCode::OK, self.body.clone())
+        };
         let mut response = response::with_type(code, self.content_type, body);
         response.headers_mut().insert(header::ETAG, self.etag.clone());
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
@@ -94,9 +100,13 @@ impl Documents {
             "kind": "APIVersions", "versions": ["v1"],
             "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": advertise}],
         });
-        let groups: Vec<Value> = group_names().into_iter().map(|group| group_value(group, false)).collect();
+        let groups: Vec<Value> =
+            group_names().into_iter().map(|group| group_value(group, false)).collect();
         let groups = json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups});
-        Documents { core: DocumentVariants::new(&versions, &[""]), groups: DocumentVariants::new(&groups, &group_names()) }
+        Documents {
+            core: DocumentVariants::new(&versions, &[""]),
+            groups: DocumentVariants::new(&groups, &group_names()),
+        }
     }
 
     /// `/api`
@@ -114,7 +124,12 @@ impl DocumentVariants {
     fn new(legacy: &Value, groups: &[&str]) -> Self {
         let aggregated = |version: &str| {
             let items: Vec<Value> = groups.iter().map(|group| aggregated_group(group)).collect();
-            json!({"kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {}, "items": items})
+            json!({
+                "kind": "APIGroupDiscoveryList",
+                "apiVersion": format!("apidiscovery.k8s.io/{version}"),
+                "metadata": {},
+                "items": items,
+            })
         };
         DocumentVariants {
             legacy: Document::json("application/json", legacy),
@@ -125,12 +140,14 @@ impl DocumentVariants {
 
     fn negotiate(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
         for clause in negotiation::clauses(headers).iter().filter(|clause| clause.is_json()) {
-            let aggregated =
-                clause.parameter("as") == Some("APIGroupDiscoveryList") && clause.parameter("g") == Some("apidiscovery.k8s.io");
+            let aggregated = clause.parameter("as") == Some("APIGroupDiscoveryList")
+                && clause.parameter("g") == Some("apidiscovery.k8s.io");
             let document = match (clause.parameter("as"), clause.parameter("v")) {
                 (None, _) => &self.legacy,
                 // Profiles are not served, so such a clause is skipped.
-                (Some(_), Some("v2")) if aggregated && clause.parameter("profile").is_none() => &self.v2,
+                (Some(_), Some("v2")) if aggregated && clause.parameter("profile").is_none() => {
+                    &self.v2
+                }
                 (Some(_), Some("v2beta1")) if aggregated => &self.v2beta1,
                 _ => continue,
             };
@@ -142,12 +159,22 @@ impl DocumentVariants {
 
 /// Returns the list of paths served at `/`.
 pub(crate) fn paths() -> Value {
-    let mut paths: Vec<String> = ["/.well-known/openid-configuration", "/api", "/api/v1", "/apis"].map(str::to_owned).into();
+    let mut paths: Vec<String> =
+        ["/.well-known/openid-configuration", "/api", "/api/v1", "/apis"].map(str::to_owned).into();
     for group in group_names() {
         paths.push(format!("/apis/{group}"));
         paths.extend(versions(group).into_iter().map(|version| format!("/apis/{group}/{version}")));
     }
-    let others = ["/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/openid/v1/jwks", "/readyz", "/version"];
+    let others = [
+        "/healthz",
+        "/livez",
+        "/metrics",
+        "/openapi/v2",
+        "/openapi/v3",
+        "/openid/v1/jwks",
+        "/readyz",
+        "/version",
+    ];
     paths.extend(others.map(str::to_owned));
     json!({"paths": paths})
 }
@@ -188,13 +215,20 @@ pub(crate) fn resources(group: &str, version: &str) -> ApiResult<Response<Body>>
     }
     for resource in create_only(group, version) {
         resources.push(json!({
-            "name": resource.plural, "singularName": resource.singular, "namespaced": resource.namespaced(), "kind": resource.kind,
+            "name": resource.plural,
+            "singularName": resource.singular,
+            "namespaced": resource.namespaced(),
+            "kind": resource.kind,
             "verbs": resource.verbs,
         }));
     }
     sort_by(&mut resources, "name");
-    let list =
-        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version(group, version), "resources": resources});
+    let list = json!({
+        "kind": "APIResourceList",
+        "apiVersion": "v1",
+        "groupVersion": group_version(group, version),
+        "resources": resources,
+    });
     Ok(response::json(StatusCode::OK, &list))
 }
 
@@ -205,7 +239,11 @@ fn sort_by(resources: &mut [Value], name: &str) {
 
 fn legacy_resources(kind: &Kind) -> Vec<Value> {
     let mut main = json!({
-        "name": kind.plural, "singularName": kind.singular, "namespaced": kind.namespaced(), "kind": kind.kind, "verbs": kind.verbs,
+        "name": kind.plural,
+        "singularName": kind.singular,
+        "namespaced": kind.namespaced(),
+        "kind": kind.kind,
+        "verbs": kind.verbs,
     });
     if !kind.short_names.is_empty() {
         main["shortNames"] = json!(kind.short_names);
@@ -216,9 +254,13 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
     main["storageVersionHash"] = json!(storage_version_hash(kind));
     let mut resources = vec![main];
     for subresource in kind.subresources {
-        let mut entry =
-            json!({"name": format!("{}/{}", kind.plural, subresource.name), "singularName": "", "namespaced": kind.namespaced()});
-        let (group, version, response_kind) = subresource.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
+        let mut entry = json!({
+            "name": format!("{}/{}", kind.plural, subresource.name),
+            "singularName": "",
+            "namespaced": kind.namespaced(),
+        });
+        let (group, version, response_kind) =
+            subresource.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
         if (group, version) != (kind.group, kind.version) {
             entry["group"] = json!(group);
             entry["version"] = json!(version);
@@ -241,12 +283,21 @@ fn aggregated_group(group: &str) -> Value {
     let versions: Vec<Value> = versions(group)
         .into_iter()
         .map(|version| {
-            let mut resources: Vec<Value> =
-                kinds::served().filter(|kind| kind.group == group && kind.version == version).map(aggregated_resource).collect();
+            let mut resources: Vec<Value> = kinds::served()
+                .filter(|kind| kind.group == group && kind.version == version)
+                .map(aggregated_resource)
+                .collect();
             resources.extend(create_only(group, version).map(|resource| {
                 json!({
-                    "resource": resource.plural, "responseKind": {"group": resource.group, "version": resource.version, "kind": resource.kind},
-                    "scope": scope(resource.namespaced()), "singularResource": resource.singular, "verbs": resource.verbs,
+                    "resource": resource.plural,
+                    "responseKind": {
+                        "group": resource.group,
+                        "version": resource.version,
+                        "kind": resource.kind,
+                    },
+                    "scope": scope(resource.namespaced()),
+                    "singularResource": resource.singular,
+                    "verbs": resource.verbs,
                 })
             }));
             sort_by(&mut resources, "resource");
@@ -263,8 +314,11 @@ fn aggregated_group(group: &str) -> Value {
 
 fn aggregated_resource(kind: &Kind) -> Value {
     let mut resource = json!({
-        "resource": kind.plural, "responseKind": {"group": kind.group, "version": kind.version, "kind": kind.kind},
-        "scope": scope(kind.namespaced()), "singularResource": kind.singular, "verbs": kind.verbs,
+        "resource": kind.plural,
+        "responseKind": {"group": kind.group, "version": kind.version, "kind": kind.kind},
+        "scope": scope(kind.namespaced()),
+        "singularResource": kind.singular,
+        "verbs": kind.verbs,
     });
     if !kind.short_names.is_empty() {
         resource["shortNames"] = json!(kind.short_names);
@@ -276,7 +330,8 @@ fn aggregated_resource(kind: &Kind) -> Value {
         .subresources
         .iter()
         .map(|sub| {
-            let (group, version, response_kind) = sub.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
+            let (group, version, response_kind) =
+                sub.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
             let response_kind = json!({"group": group, "version": version, "kind": response_kind});
             json!({"subresource": sub.name, "responseKind": response_kind, "verbs": sub.verbs})
         })
@@ -293,25 +348,35 @@ fn scope(namespaced: bool) -> &'static str {
 }
 
 fn create_only<'a>(group: &'a str, version: &'a str) -> impl Iterator<Item = &'static Kind> + 'a {
-    kinds::create_only().iter().filter(move |resource| resource.group == group && resource.version == version)
+    kinds::create_only()
+        .iter()
+        .filter(move |resource| resource.group == group && resource.version == version)
 }
 
 /// Returns all groups except the core group, in priority order.
 fn group_names() -> Vec<&'static str> {
     let mut names = Vec::new();
-    for name in kinds::served().map(|kind| kind.group).chain(kinds::create_only().iter().map(|resource| resource.group)) {
+    for name in kinds::served()
+        .map(|kind| kind.group)
+        .chain(kinds::create_only().iter().map(|resource| resource.group))
+    {
         if !name.is_empty() && !names.contains(&name) {
             names.push(name);
         }
     }
-    names.sort_by_key(|name| GROUP_ORDER.iter().position(|entry| entry == name).unwrap_or(GROUP_ORDER.len()));
+    names.sort_by_key(|name| {
+        GROUP_ORDER.iter().position(|entry| entry == name).unwrap_or(GROUP_ORDER.len())
+    });
     names
 }
 
 /// Versions of a group, preferred first.
 fn versions(group: &str) -> Vec<&'static str> {
     let stored = kinds::served().filter(|kind| kind.group == group).map(|kind| kind.version);
-    let unstored = kinds::create_only().iter().filter(|resource| resource.group == group).map(|resource| resource.version);
+    let unstored = kinds::create_only()
+        .iter()
+        .filter(|resource| resource.group == group)
+        .map(|resource| resource.version);
     let mut versions = Vec::new();
     for version in stored.chain(unstored) {
         if !versions.contains(&version) {
@@ -326,11 +391,19 @@ fn group_version(group: &str, version: &str) -> String {
 }
 
 fn group_value(group: &str, standalone: bool) -> Value {
-    let versions: Vec<Value> =
-        versions(group).into_iter().map(|version| json!({"groupVersion": group_version(group, version), "version": version})).collect();
+    let versions: Vec<Value> = versions(group)
+        .into_iter()
+        .map(|version| json!({"groupVersion": group_version(group, version), "version": version}))
+        .collect();
     let preferred = versions.first().cloned().unwrap_or(Value::Null);
     if standalone {
-        json!({"kind": "APIGroup", "apiVersion": "v1", "name": group, "versions": versions, "preferredVersion": preferred})
+        json!({
+            "kind": "APIGroup",
+            "apiVersion": "v1",
+            "name": group,
+            "versions": versions,
+            "preferredVersion": preferred,
+        })
     } else {
         json!({"name": group, "versions": versions, "preferredVersion": preferred})
     }

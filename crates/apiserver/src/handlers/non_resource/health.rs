@@ -22,18 +22,28 @@ pub const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 async fn run_check(check: &str, store: &dyn Store) -> bool {
     match check {
-        "store" => tokio::time::timeout(STORE_CHECK_TIMEOUT, store.revision()).await.is_ok_and(|revision| revision.is_ok()),
+        "store" => tokio::time::timeout(STORE_CHECK_TIMEOUT, store.revision())
+            .await
+            .is_ok_and(|revision| revision.is_ok()),
         _ => true,
     }
 }
 
-pub(crate) async fn handle(endpoint: &str, single_check: Option<&str>, query: &Query, store: &dyn Store) -> ApiResult<Response<Body>> {
+pub(crate) async fn handle(
+    endpoint: &str,
+    single_check: Option<&str>,
+    query: &Query,
+    store: &dyn Store,
+) -> ApiResult<Response<Body>> {
     if let Some(name) = single_check {
         let check = CHECKS.iter().find(|check| **check == name).ok_or(ApiError::PageNotFound)?;
         return Ok(if run_check(check, store).await {
             response::text(StatusCode::OK, "ok")
         } else {
-            response::text(StatusCode::INTERNAL_SERVER_ERROR, "internal server error: reason withheld\n")
+            response::text(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "internal server error: reason withheld\n",
+            )
         });
     }
     let mut excluded: Vec<&str> = query.all("exclude").collect();
@@ -54,14 +64,22 @@ pub(crate) async fn handle(endpoint: &str, single_check: Option<&str>, query: &Q
     }
     if !excluded.is_empty() {
         let names: Vec<String> = excluded.iter().map(|name| format!("{name:?}")).collect();
-        lines.push_str(&format!("warn: some health checks cannot be excluded: no matches for {}\n", names.join(",")));
+        lines.push_str(&format!(
+            "warn: some health checks cannot be excluded: no matches for {}\n",
+            names.join(",")
+        ));
     }
     if !healthy {
-        return Ok(response::text(StatusCode::INTERNAL_SERVER_ERROR, &format!("{lines}{endpoint} check failed\n")));
+        return Ok(response::text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            &format!("{lines}{endpoint} check failed\n"),
+        ));
     }
     let verbose = query.get("verbose").is_some();
     let body = if verbose { format!("{lines}{endpoint} check passed\n") } else { "ok".to_owned() };
     let mut response = response::text(StatusCode::OK, &body);
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(response)
 }

@@ -26,8 +26,13 @@ const V2_TYPE_AT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+prot
 pub(crate) fn v2(headers: &HeaderMap) -> ApiResult<Response<Body>> {
     static PROTOBUF: OnceLock<Document> = OnceLock::new();
     static JSON: OnceLock<Document> = OnceLock::new();
-    let protobuf = || PROTOBUF.get_or_init(|| Document::new(V2_TYPE, openapi::v2_protobuf().to_vec()));
-    let json = || JSON.get_or_init(|| Document::new("application/json", openapi::v2_text().as_bytes().to_vec()));
+    let protobuf =
+        || PROTOBUF.get_or_init(|| Document::new(V2_TYPE, openapi::v2_protobuf().to_vec()));
+    let json = || {
+        JSON.get_or_init(|| {
+            Document::new("application/json", openapi::v2_text().as_bytes().to_vec())
+        })
+    };
     for clause in negotiation::clauses(headers) {
         let document = match &*clause.media {
             V2_TYPE | V2_TYPE_AT => protobuf(),
@@ -41,20 +46,26 @@ pub(crate) fn v2(headers: &HeaderMap) -> ApiResult<Response<Body>> {
 
 /// `/openapi/v3`
 pub(crate) fn v3_index(headers: &HeaderMap) -> Response<Body> {
-    Document::new("application/json", openapi::v3_index().to_string().into_bytes()).response(headers)
+    Document::new("application/json", openapi::v3_index().to_string().into_bytes())
+        .response(headers)
 }
 
 /// Serves `/openapi/v3/PATH`. The response is marked immutable if the request has the current hash.
 pub(crate) fn v3(path: &str, headers: &HeaderMap, query: &Query) -> ApiResult<Response<Body>> {
     let Some((document, hash)) = openapi::v3_text(path) else { return Err(ApiError::PageNotFound) };
-    let etag = HeaderValue::from_str(&format!("\"{hash}\"")).unwrap_or(HeaderValue::from_static("\"0\""));
+    let etag =
+        HeaderValue::from_str(&format!("\"{hash}\"")).unwrap_or(HeaderValue::from_static("\"0\""));
     let etag_matches = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| *sent == etag);
     let mut response = if etag_matches {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
     } else {
-        response::with_type(StatusCode::OK, "application/json", Bytes::from_static(document.as_bytes()))
+        response::with_type(
+            StatusCode::OK,
+            "application/json",
+            Bytes::from_static(document.as_bytes()),
+        )
     };
     let current = query.get("hash") == Some(hash);
     let caching = if current { "public, immutable, max-age=31536000" } else { "no-cache, private" };

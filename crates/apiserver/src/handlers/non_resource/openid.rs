@@ -35,7 +35,8 @@ pub(crate) fn keys(key: &TokenKey) -> Response<Body> {
 }
 
 fn document(content_type: &'static str, value: &Value) -> Response<Body> {
-    let mut response = response::with_type(StatusCode::OK, content_type, Bytes::from(value.to_string()));
+    let mut response =
+        response::with_type(StatusCode::OK, content_type, Bytes::from(value.to_string()));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(MAX_AGE));
     response
 }

@@ -22,16 +22,27 @@ use crate::{
 };
 
 /// POST of one of `kinds::create_only()`.
-pub(crate) async fn create(exchange: &Exchange<'_>, resource: &Kind, namespace: Option<&str>, content: Body) -> ApiResult<ApiResponse> {
+pub(crate) async fn create(
+    exchange: &Exchange<'_>,
+    resource: &Kind,
+    namespace: Option<&str>,
+    content: Body,
+) -> ApiResult<ApiResponse> {
     negotiation::require_untransformed(&exchange.request.headers)?;
     let action = KindStrategy::for_kind(resource).create_action.ok_or(ApiError::PageNotFound)?;
     let review;
     let status = match action {
-        CreateAction::Bind => return binding::bind(exchange, namespace.unwrap_or_default(), None, content).await,
+        CreateAction::Bind => {
+            return binding::bind(exchange, namespace.unwrap_or_default(), None, content).await;
+        }
         CreateAction::ReviewSelf => {
             // The body has only metadata, so it is not decoded.
             exchange.throttle.read_body(content).await?;
-            return Ok(build_response(resource, None, json!({"userInfo": exchange.request.caller.user_info()})));
+            return Ok(build_response(
+                resource,
+                None,
+                json!({"userInfo": exchange.request.caller.user_info()}),
+            ));
         }
         CreateAction::ReviewToken => {
             review = read_review(exchange, resource, content).await?;
@@ -61,7 +72,9 @@ async fn read_review(exchange: &Exchange<'_>, resource: &Kind, content: Body) ->
 
 fn build_response(resource: &Kind, spec: Option<Value>, status: Value) -> ApiResponse {
     let mut review = json!({
-        "kind": resource.kind, "apiVersion": format!("{}/{}", resource.group, resource.version), "metadata": {"creationTimestamp": null},
+        "kind": resource.kind,
+        "apiVersion": format!("{}/{}", resource.group, resource.version),
+        "metadata": {"creationTimestamp": null},
     });
     if let Some(spec) = spec {
         review["spec"] = spec;

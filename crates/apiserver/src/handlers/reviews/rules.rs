@@ -17,9 +17,12 @@ pub(super) async fn review_rules(exchange: &Exchange<'_>, review: &Value) -> Api
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request").into());
     }
-    let rules = authz::rules_for(&exchange.state.authorizer, &exchange.request.caller, namespace).await?;
-    let (paths, resources): (Vec<Rule>, Vec<Rule>) = rules.into_iter().partition(|rule| !rule.non_resource_urls.is_empty());
-    let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
+    let rules =
+        authz::rules_for(&exchange.state.authorizer, &exchange.request.caller, namespace).await?;
+    let (paths, resources): (Vec<Rule>, Vec<Rule>) =
+        rules.into_iter().partition(|rule| !rule.non_resource_urls.is_empty());
+    let mut status =
+        json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
     if node_name(&exchange.request.caller).is_some() {
         status["incomplete"] = json!(true);
         status["evaluationError"] = json!("node authorizer does not support user rule resolution");

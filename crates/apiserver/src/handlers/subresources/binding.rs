@@ -23,12 +23,20 @@ use crate::{
     storage::keys,
 };
 
-pub(crate) async fn bind(exchange: &Exchange<'_>, namespace: &str, pod: Option<&str>, content: Body) -> ApiResult<ApiResponse> {
+pub(crate) async fn bind(
+    exchange: &Exchange<'_>,
+    namespace: &str,
+    pod: Option<&str>,
+    content: Body,
+) -> ApiResult<ApiResponse> {
     let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (binding, _) = body::parse(&exchange.request.headers, &bytes)?;
-    let binding = decode::by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
-    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(crate::error::ApiError::PageNotFound) };
+    let binding =
+        decode::by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
+    let Some(kind) = kinds::by_kind("v1", "Pod") else {
+        return Err(crate::error::ApiError::PageNotFound);
+    };
     let name = match (pod, meta::name(&binding)) {
         (Some(pod), "") => pod,
         (Some(pod), body_name) => {
@@ -40,7 +48,8 @@ pub(crate) async fn bind(exchange: &Exchange<'_>, namespace: &str, pod: Option<&
     create::check_namespace(kind, Some(namespace), &binding)?;
     let target = parse_target(name, &binding)?;
     assign(exchange.state, kind, namespace, name, target, &binding, options.dry_run).await?;
-    let status = piecework_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
+    let status = piecework_json::to_value(Status::ok(201))
+        .map_err(|error| Status::internal(error.to_string()))?;
     Ok(ApiResponse::created(status))
 }
 
@@ -48,19 +57,38 @@ fn parse_target<'a>(name: &str, binding: &'a Value) -> ApiResult<&'a str> {
     let target = &binding["target"];
     let mut errors = Vec::new();
     if !matches!(target["kind"].as_str(), None | Some("" | "Node")) {
-        errors.push(FieldError::not_supported("target.kind", target["kind"].clone(), &["Node", "<empty>"]));
+        errors.push(FieldError::not_supported(
+            "target.kind",
+            target["kind"].clone(),
+            &["Node", "<empty>"],
+        ));
     }
     let node = target["name"].as_str().unwrap_or("");
     if node.is_empty() {
         errors.push(FieldError::required("target.name", ""));
     }
-    if errors.is_empty() { Ok(node) } else { Err(Status::invalid_for_kind("", "Binding", name, errors).into()) }
+    if errors.is_empty() {
+        Ok(node)
+    } else {
+        Err(Status::invalid_for_kind("", "Binding", name, errors).into())
+    }
 }
 
-async fn assign(state: &HandlerState, kind: &Kind, namespace: &str, name: &str, node: &str, binding: &Value, dry_run: bool) -> ApiResult<()> {
+async fn assign(
+    state: &HandlerState,
+    kind: &Kind,
+    namespace: &str,
+    name: &str,
+    node: &str,
+    binding: &Value,
+    dry_run: bool,
+) -> ApiResult<()> {
     let key = keys::object(kind, Some(namespace), name);
     // Run both reads concurrently, since each is a round trip with etcd.
-    let (found, labels) = tokio::join!(state.storage.store.get(&key), topology_labels::for_node(&state.storage, node));
+    let (found, labels) = tokio::join!(
+        state.storage.store.get(&key),
+        topology_labels::for_node(&state.storage, node)
+    );
     let (mut entry, labels) = (found?.0, labels?);
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
@@ -71,18 +99,28 @@ async fn assign(state: &HandlerState, kind: &Kind, namespace: &str, name: &str, 
             return Err(Status::conflict(kind, name, &reason).into());
         }
         set_node(&mut pod, node, binding, &state.storage.time());
-        let adds_metadata = ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
-        let errors = if adds_metadata { validation::binding_update(&pod, &stored.object) } else { Vec::new() };
+        let adds_metadata =
+            ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
+        let errors = if adds_metadata {
+            validation::binding_update(&pod, &stored.object)
+        } else {
+            Vec::new()
+        };
         if !errors.is_empty() {
             return Err(Status::invalid_for_kind("", "Binding", name, errors).into());
         }
         topology_labels::copy(&labels, &mut pod);
         let value = keys::encode(&pod);
-        let value = if adds_metadata { keys::check_size(value, current.value.len())? } else { value };
+        let value =
+            if adds_metadata { keys::check_size(value, current.value.len())? } else { value };
         if dry_run {
             return Ok(());
         }
-        let op = Op::Put { key: key.as_str().into(), expect: Expect::Revision(current.mod_revision), value: value.clone() };
+        let op = Op::Put {
+            key: key.as_str().into(),
+            expect: Expect::Revision(current.mod_revision),
+            value: value.clone(),
+        };
         let pending = state.storage.decoded.begin_write(kind, &value, pod);
         match state.storage.store.commit(Transaction { ops: vec![op], relaxed: false }).await {
             Ok(committed) => {
@@ -118,8 +156,14 @@ fn set_node(pod: &mut Value, node: &str, binding: &Value, now: &str) {
             pod["metadata"][field][key.as_str()] = value.clone();
         }
     }
-    let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
-    let mut conditions: Vec<Value> = pod["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    let condition = json!({
+        "type": "PodScheduled",
+        "status": "True",
+        "lastProbeTime": null,
+        "lastTransitionTime": now,
+    });
+    let mut conditions: Vec<Value> =
+        pod["status"]["conditions"].as_array().cloned().unwrap_or_default();
     conditions.retain(|condition| condition["type"] != "PodScheduled");
     conditions.push(condition);
     pod["status"]["conditions"] = Value::Array(conditions);

@@ -32,19 +32,32 @@ struct LogOptions {
     previous: bool,
 }
 
-pub(crate) async fn log(exchange: &Exchange<'_>, kind: &Kind, namespace: &str, name: &str) -> ApiResult<Response<Body>> {
+pub(crate) async fn log(
+    exchange: &Exchange<'_>,
+    kind: &Kind,
+    namespace: &str,
+    name: &str,
+) -> ApiResult<Response<Body>> {
     let stream = exchange.throttle.open_stream()?;
     let websocket_upgrade = match negotiate_log(&exchange.request.headers) {
         Ok(negotiated) => negotiated.zip(exchange.request.upgrade.clone()),
         Err(rejection) => return Ok(streams::rejection_response(rejection)),
     };
-    let response = long_running::hold_during_response(stream, fetch_from_agent(exchange, kind, namespace, name).await?);
+    let response = long_running::hold_during_response(
+        stream,
+        fetch_from_agent(exchange, kind, namespace, name).await?,
+    );
     let Some(((head, base64), upgrade)) = websocket_upgrade else { return Ok(response) };
     let chunks = response.into_body().into_data_stream().map(Result::ok);
     Ok(websocket::accept(exchange, head, upgrade, move |socket| send_bytes(socket, chunks, base64)))
 }
 
-async fn fetch_from_agent(exchange: &Exchange<'_>, kind: &Kind, namespace: &str, name: &str) -> ApiResult<Response<Body>> {
+async fn fetch_from_agent(
+    exchange: &Exchange<'_>,
+    kind: &Kind,
+    namespace: &str,
+    name: &str,
+) -> ApiResult<Response<Body>> {
     let options = parse_options(&exchange.request.query, name)?;
     let stored = lookup::get_object(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
@@ -56,8 +69,17 @@ async fn fetch_from_agent(exchange: &Exchange<'_>, kind: &Kind, namespace: &str,
         return Ok(response);
     };
     check_log_available(pod, name, &container, options.previous)?;
-    let mut path = format!("/containerLogs/{}/{}/{}", percent_encode(namespace), percent_encode(name), percent_encode(&container));
-    let pairs: Vec<String> = options.query.iter().map(|(key, value)| format!("{key}={}", percent_encode(value))).collect();
+    let mut path = format!(
+        "/containerLogs/{}/{}/{}",
+        percent_encode(namespace),
+        percent_encode(name),
+        percent_encode(&container)
+    );
+    let pairs: Vec<String> = options
+        .query
+        .iter()
+        .map(|(key, value)| format!("{key}={}", percent_encode(value)))
+        .collect();
     if !pairs.is_empty() {
         path = format!("{path}?{}", pairs.join("&"));
     }
@@ -73,7 +95,9 @@ fn text_response(body: Body) -> Response<Body> {
     let mut response = response::with_type(StatusCode::OK, "text/plain", bytes::Bytes::new());
     *response.body_mut() = body;
     response.headers_mut().remove(header::CONTENT_LENGTH);
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
@@ -87,13 +111,19 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
     }
     let since_seconds = query.integer("sinceSeconds")?;
     let since_time = query.non_empty("sinceTime");
-    for (field, value, minimum) in
-        [("tailLines", query.integer("tailLines")?, 0), ("limitBytes", query.integer("limitBytes")?, 1), ("sinceSeconds", since_seconds, 1)]
-    {
+    for (field, value, minimum) in [
+        ("tailLines", query.integer("tailLines")?, 0),
+        ("limitBytes", query.integer("limitBytes")?, 1),
+        ("sinceSeconds", since_seconds, 1),
+    ] {
         let Some(value) = value else { continue };
         // If both `sinceSeconds` and `sinceTime` are set, only that conflict is reported.
         if value < minimum && !(field == "sinceSeconds" && since_time.is_some()) {
-            let detail = if minimum == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
+            let detail = if minimum == 0 {
+                "must be greater than or equal to 0"
+            } else {
+                "must be greater than 0"
+            };
             errors.push(FieldError::invalid(field, value, detail));
         }
         options.query.push((field, value.to_string()));
@@ -101,26 +131,45 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
     if let Some(text) = since_time {
         if since_seconds.is_some() {
             // Upstream names no field.
-            errors.push(FieldError::forbidden("", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
+            errors.push(FieldError::forbidden(
+                "",
+                "at most one of `sinceTime` or `sinceSeconds` may be specified",
+            ));
         }
         if text.parse::<jiff::Timestamp>().is_err() {
-            return Err(Status::bad_request(format!("query parameter sinceTime: {text:?} is not an RFC 3339 time")).into());
+            return Err(Status::bad_request(format!(
+                "query parameter sinceTime: {text:?} is not an RFC 3339 time"
+            ))
+            .into());
         }
         options.query.push(("sinceTime", text.to_owned()));
     }
     // piecework extensions (docs/compat.md).
-    options.query.extend(["attempt", "whole"].into_iter().filter_map(|name| Some((name, query.non_empty(name)?.to_owned()))));
+    options.query.extend(
+        ["attempt", "whole"]
+            .into_iter()
+            .filter_map(|name| Some((name, query.non_empty(name)?.to_owned()))),
+    );
     match query.non_empty("stream") {
         None | Some("All") => {}
         Some(stream @ ("Stdout" | "Stderr")) => {
             if query.non_empty("tailLines").is_some() {
-                errors.push(FieldError::forbidden("tailLines", "`tailLines` and specific `stream` are mutually exclusive for now"));
+                errors.push(FieldError::forbidden(
+                    "tailLines",
+                    "`tailLines` and specific `stream` are mutually exclusive for now",
+                ));
             }
             options.query.push(("stream", stream.to_owned()));
         }
-        Some(other) => errors.push(FieldError::not_supported("stream", other, &["All", "Stderr", "Stdout"])),
+        Some(other) => {
+            errors.push(FieldError::not_supported("stream", other, &["All", "Stderr", "Stdout"]))
+        }
     }
-    if errors.is_empty() { Ok(options) } else { Err(Status::invalid_for_kind("", "PodLogOptions", pod, errors).into()) }
+    if errors.is_empty() {
+        Ok(options)
+    } else {
+        Err(Status::invalid_for_kind("", "PodLogOptions", pod, errors).into())
+    }
 }
 
 /// The spec and status fields of each container list, in search order.
@@ -131,29 +180,55 @@ const CONTAINER_LISTS: [(&str, &str); 3] = [
 ];
 
 fn container_names(pod: &Value, list: &str) -> Vec<String> {
-    pod["spec"][list].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str()).map(str::to_owned).collect()
+    pod["spec"][list]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|c| c["name"].as_str())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Resolves the container that a request refers to. Fails with 400 if it is unknown or ambiguous.
-pub(crate) fn resolve_container(pod: &Value, pod_name: &str, requested: Option<&str>) -> ApiResult<String> {
+pub(crate) fn resolve_container(
+    pod: &Value,
+    pod_name: &str,
+    requested: Option<&str>,
+) -> ApiResult<String> {
     let main = container_names(pod, "containers");
     let Some(requested) = requested else {
         return match main.as_slice() {
             [name] => Ok(name.clone()),
             _ => {
-                let candidates = ["initContainers", "containers", "ephemeralContainers"].map(|list| container_names(pod, list)).concat().join(" ");
-                Err(Status::bad_request(format!("a container name must be specified for pod {pod_name}, choose one of: [{candidates}]")).into())
+                let candidates = ["initContainers", "containers", "ephemeralContainers"]
+                    .map(|list| container_names(pod, list))
+                    .concat()
+                    .join(" ");
+                Err(Status::bad_request(format!(
+                    "a container name must be specified for pod \
+                     {pod_name}, choose one of: [{candidates}]"
+                ))
+                .into())
             }
         };
     };
-    if CONTAINER_LISTS.iter().any(|(list, _)| container_names(pod, list).iter().any(|name| name == requested)) {
+    if CONTAINER_LISTS
+        .iter()
+        .any(|(list, _)| container_names(pod, list).iter().any(|name| name == requested))
+    {
         return Ok(requested.to_owned());
     }
-    Err(Status::bad_request(format!("container {requested} is not valid for pod {pod_name}")).into())
+    Err(Status::bad_request(format!("container {requested} is not valid for pod {pod_name}"))
+        .into())
 }
 
 /// Fails with 400 if the requested log cannot exist yet.
-fn check_log_available(pod: &Value, pod_name: &str, container: &str, previous: bool) -> ApiResult<()> {
+fn check_log_available(
+    pod: &Value,
+    pod_name: &str,
+    container: &str,
+    previous: bool,
+) -> ApiResult<()> {
     let status = CONTAINER_LISTS
         .iter()
         .flat_map(|(_, statuses)| pod["status"][*statuses].as_array().into_iter().flatten())
@@ -161,7 +236,10 @@ fn check_log_available(pod: &Value, pod_name: &str, container: &str, previous: b
     let Some(status) = status else {
         // The node rejected the Pod. Reporting the container as waiting would make clients retry.
         if piecework_api::pod::is_terminal_json(pod) {
-            return Err(Status::bad_request(format!("container {container:?} in pod {pod_name:?} is not available")).into());
+            return Err(Status::bad_request(format!(
+                "container {container:?} in pod {pod_name:?} is not available"
+            ))
+            .into());
         }
         if previous {
             return Err(no_previous_error(pod_name, container));
@@ -169,19 +247,28 @@ fn check_log_available(pod: &Value, pod_name: &str, container: &str, previous: b
         return Err(waiting_error(pod_name, container, "ContainerCreating"));
     };
     if previous {
-        return if status["lastState"]["terminated"].is_object() { Ok(()) } else { Err(no_previous_error(pod_name, container)) };
+        return if status["lastState"]["terminated"].is_object() {
+            Ok(())
+        } else {
+            Err(no_previous_error(pod_name, container))
+        };
     }
     // A container that is waiting to restart still has the log of its last run.
     match status["state"]["waiting"].as_object() {
-        Some(state) if !status["lastState"]["terminated"].is_object() => {
-            Err(waiting_error(pod_name, container, state.get("reason").and_then(Value::as_str).unwrap_or("ContainerCreating")))
-        }
+        Some(state) if !status["lastState"]["terminated"].is_object() => Err(waiting_error(
+            pod_name,
+            container,
+            state.get("reason").and_then(Value::as_str).unwrap_or("ContainerCreating"),
+        )),
         _ => Ok(()),
     }
 }
 
 fn no_previous_error(pod: &str, container: &str) -> ApiError {
-    Status::bad_request(format!("previous terminated container {container:?} in pod {pod:?} not found")).into()
+    Status::bad_request(format!(
+        "previous terminated container {container:?} in pod {pod:?} not found"
+    ))
+    .into()
 }
 
 fn waiting_error(pod: &str, container: &str, reason: &str) -> ApiError {
@@ -197,8 +284,9 @@ fn waiting_error(pod: &str, container: &str, reason: &str) -> ApiError {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn validates_options() {
@@ -223,7 +311,12 @@ mod tests {
         ];
         for (query, expected) in cases {
             let actual = match parse_options(&Query::parse(Some(query)), "p") {
-                Ok(options) => Ok(options.query.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ")),
+                Ok(options) => Ok(options
+                    .query
+                    .iter()
+                    .map(|(k, v)| format!("{k}={v}"))
+                    .collect::<Vec<_>>()
+                    .join(" ")),
                 Err(ApiError::Status(status)) => Err(status.code),
                 Err(ApiError::PageNotFound) => Err(404),
             };
@@ -233,7 +326,15 @@ mod tests {
 
     #[test]
     fn resolves_container_and_requires_it_to_have_started() {
-        let pod = |statuses: Value| json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]}, "status": {"containerStatuses": statuses}});
+        let pod = |statuses: Value| {
+            json!({
+                "spec": {
+                    "containers": [{"name": "a"}, {"name": "b"}],
+                    "initContainers": [{"name": "i"}],
+                },
+                "status": {"containerStatuses": statuses},
+            })
+        };
         let message = |failure: ApiError| match failure {
             ApiError::Status(status) => status.message,
             ApiError::PageNotFound => String::new(),
@@ -243,12 +344,22 @@ mod tests {
             message(resolve_container(&plain, "p", None).unwrap_err()),
             "a container name must be specified for pod p, choose one of: [i a b]"
         );
-        assert_eq!(message(resolve_container(&plain, "p", Some("z")).unwrap_err()), "container z is not valid for pod p");
+        assert_eq!(
+            message(resolve_container(&plain, "p", Some("z")).unwrap_err()),
+            "container z is not valid for pod p"
+        );
         assert_eq!(resolve_container(&plain, "p", Some("i")).unwrap(), "i");
         let rejected_pod = json!({"status": {"phase": "Failed"}});
-        assert_eq!(message(check_log_available(&rejected_pod, "p", "a", false).unwrap_err()), "container \"a\" in pod \"p\" is not available");
+        assert_eq!(
+            message(check_log_available(&rejected_pod, "p", "a", false).unwrap_err()),
+            "container \"a\" in pod \"p\" is not available"
+        );
         let cases = [
-            (json!([]), false, "container \"a\" in pod \"p\" is waiting to start: ContainerCreating"),
+            (
+                json!([]),
+                false,
+                "container \"a\" in pod \"p\" is waiting to start: ContainerCreating",
+            ),
             (
                 json!([{"name": "a", "state": {"waiting": {"reason": "ErrImagePull"}}}]),
                 false,
@@ -257,15 +368,33 @@ mod tests {
             (
                 json!([{"name": "a", "state": {"waiting": {"reason": "ImagePullBackOff"}}}]),
                 false,
-                "container \"a\" in pod \"p\" is waiting to start: trying and failing to pull image",
+                "container \"a\" in pod \"p\" is waiting to start: trying and failing to pull \
+                 image",
             ),
             (json!([{"name": "a", "state": {"running": {}}}]), false, ""),
-            (json!([{"name": "a", "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {}}}]), false, ""),
-            (json!([{"name": "a", "state": {"running": {}}}]), true, "previous terminated container \"a\" in pod \"p\" not found"),
-            (json!([{"name": "a", "state": {"running": {}}, "lastState": {"terminated": {}}}]), true, ""),
+            (
+                json!([{
+                    "name": "a",
+                    "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+                    "lastState": {"terminated": {}},
+                }]),
+                false,
+                "",
+            ),
+            (
+                json!([{"name": "a", "state": {"running": {}}}]),
+                true,
+                "previous terminated container \"a\" in pod \"p\" not found",
+            ),
+            (
+                json!([{"name": "a", "state": {"running": {}}, "lastState": {"terminated": {}}}]),
+                true,
+                "",
+            ),
         ];
         for (statuses, previous, expected) in cases {
-            let actual = check_log_available(&pod(statuses.clone()), "p", "a", previous).map_or_else(message, |()| String::new());
+            let actual = check_log_available(&pod(statuses.clone()), "p", "a", previous)
+                .map_or_else(message, |()| String::new());
             assert_eq!(actual, expected, "{statuses}");
         }
     }

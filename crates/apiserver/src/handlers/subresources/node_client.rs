@@ -54,8 +54,16 @@ impl NodeAgents {
         // The connector sets its own ALPN list and requires this one to be empty.
         let mut tls = tls;
         tls.alpn_protocols.clear();
-        let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().wrap_connector(connector);
-        NodeAgents { client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(IDLE_NODE_CONNECTIONS).build(https) }
+        let https = HttpsConnectorBuilder::new()
+            .with_tls_config(tls)
+            .https_only()
+            .enable_http1()
+            .wrap_connector(connector);
+        NodeAgents {
+            client: Client::builder(TokioExecutor::new())
+                .pool_max_idle_per_host(IDLE_NODE_CONNECTIONS)
+                .build(https),
+        }
     }
 
     /// Streams `path`, which may include a query, from the node's agent.
@@ -73,7 +81,13 @@ impl NodeAgents {
 
     /// Sends an upgrade request for `path` to the node's agent and returns its `101` response. The
     /// caller takes over the connection.
-    pub(crate) async fn upgrade(&self, node: &Value, method: Method, path: &str, headers: HeaderMap) -> ApiResult<Response<Incoming>> {
+    pub(crate) async fn upgrade(
+        &self,
+        node: &Value,
+        method: Method,
+        path: &str,
+        headers: HeaderMap,
+    ) -> ApiResult<Response<Incoming>> {
         let response = self.call(node, method, path, headers).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
@@ -86,27 +100,48 @@ impl NodeAgents {
         })
     }
 
-    pub(crate) async fn call(&self, node: &Value, method: Method, path: &str, headers: HeaderMap) -> ApiResult<Response<Incoming>> {
+    pub(crate) async fn call(
+        &self,
+        node: &Value,
+        method: Method,
+        path: &str,
+        headers: HeaderMap,
+    ) -> ApiResult<Response<Incoming>> {
         let Some(authority) = authority(node) else {
-            return Err(Status::internal(format!("node {:?} has no address", node["metadata"]["name"].as_str().unwrap_or(""))).into());
+            return Err(Status::internal(format!(
+                "node {:?} has no address",
+                node["metadata"]["name"].as_str().unwrap_or("")
+            ))
+            .into());
         };
         let url = format!("https://{authority}{path}");
         let verb = if method == Method::GET { "Get" } else { "Post" };
-        let uri: Uri = url.parse().map_err(|error| Status::internal(format!("{verb} {url:?}: {error}")))?;
+        let uri: Uri =
+            url.parse().map_err(|error| Status::internal(format!("{verb} {url:?}: {error}")))?;
         let mut request = Request::new(Empty::new());
         *request.method_mut() = method;
         *request.uri_mut() = uri;
         *request.headers_mut() = headers;
         match tokio::time::timeout(NODE_RESPONSE_TIMEOUT, self.client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(Status::internal(format!("{verb} {url:?}: {}", format_error_chain(&error))).into()),
-            Err(_) => Err(Status::internal(format!("{verb} {url:?}: no response after {} s", NODE_RESPONSE_TIMEOUT.as_secs())).into()),
+            Ok(Err(error)) => {
+                Err(Status::internal(format!("{verb} {url:?}: {}", format_error_chain(&error)))
+                    .into())
+            }
+            Err(_) => Err(Status::internal(format!(
+                "{verb} {url:?}: no response after {} s",
+                NODE_RESPONSE_TIMEOUT.as_secs()
+            ))
+            .into()),
         }
     }
 }
 
 /// Returns the Node that `pod` is bound to, if any.
-pub(crate) async fn find_pod_node(storage: &Storage, pod: &Value) -> ApiResult<Option<Arc<DecodedObject>>> {
+pub(crate) async fn find_pod_node(
+    storage: &Storage,
+    pod: &Value,
+) -> ApiResult<Option<Arc<DecodedObject>>> {
     let name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if name.is_empty() {
         return Ok(None);
@@ -132,31 +167,61 @@ fn authority(node: &Value) -> Option<String> {
         .iter()
         .find_map(|address_type| addresses.iter().find(|address| address["type"] == *address_type))
         .and_then(|address| address["address"].as_str())?;
-    let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_i64().filter(|port| *port > 0).unwrap_or(DEFAULT_AGENT_PORT);
+    let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"]
+        .as_i64()
+        .filter(|port| *port > 0)
+        .unwrap_or(DEFAULT_AGENT_PORT);
     // The node controls this value and it becomes part of a URL. Unvalidated, it could redirect the
     // request to any Pod on any node.
     match address.parse::<std::net::IpAddr>() {
-        Ok(address) => Some(std::net::SocketAddr::new(address, u16::try_from(port).ok()?).to_string()),
-        Err(_) => piecework_api::names::dns_subdomain(&address.to_ascii_lowercase()).is_empty().then(|| format!("{address}:{port}")),
+        Ok(address) => {
+            Some(std::net::SocketAddr::new(address, u16::try_from(port).ok()?).to_string())
+        }
+        Err(_) => piecework_api::names::dns_subdomain(&address.to_ascii_lowercase())
+            .is_empty()
+            .then(|| format!("{address}:{port}")),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn selects_and_validates_agent_address() {
-        let node = |addresses: Value, port: Value| json!({"status": {"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
+        let node = |addresses: Value, port: Value| {
+            json!({
+                "status": {
+                    "addresses": addresses,
+                    "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
+                },
+            })
+        };
         let cases = [
             (
-                node(json!([{"type": "Hostname", "address": "h"}, {"type": "InternalIP", "address": "127.0.0.1"}]), json!(4)),
+                node(
+                    json!([
+                        {"type": "Hostname", "address": "h"},
+                        {"type": "InternalIP", "address": "127.0.0.1"}
+                    ]),
+                    json!(4),
+                ),
                 Some("127.0.0.1:4"),
             ),
             (node(json!([{"type": "Hostname", "address": "h"}]), Value::Null), Some("h:10250")),
             (node(json!([{"type": "InternalIP", "address": "::1"}]), json!(4)), Some("[::1]:4")),
-            (node(json!([{"type": "InternalIP", "address": "x]@10.0.0.2:10250/exec/a/b/c?command=id#"}]), json!(4)), None),
+            (
+                node(
+                    json!([{
+                        "type": "InternalIP",
+                        "address": "x]@10.0.0.2:10250/exec/a/b/c?command=id#",
+                    }]),
+                    json!(4),
+                ),
+                None,
+            ),
             (node(json!([{"type": "Hostname", "address": "other/exec#"}]), json!(4)), None),
             (node(json!([]), json!(4)), None),
             (json!({}), None),

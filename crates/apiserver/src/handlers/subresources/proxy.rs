@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header, request};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header, request,
+};
 use http_body::Body as _;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -48,7 +50,8 @@ static STRIPPED_HEADERS: [HeaderName; 9] = [
     header::UPGRADE,
 ];
 /// Response headers that a browser would apply to the API server's whole origin.
-const ORIGIN_WIDE_HEADERS: [&str; 4] = ["service-worker-allowed", "clear-site-data", "strict-transport-security", "alt-svc"];
+const ORIGIN_WIDE_HEADERS: [&str; 4] =
+    ["service-worker-allowed", "clear-site-data", "strict-transport-security", "alt-svc"];
 const KEEP_ALIVE: &str = "keep-alive";
 /// The only allowed upgrade. Other protocols could carry requests that were never authorized.
 const WEBSOCKET: &str = "websocket";
@@ -68,8 +71,16 @@ impl<'a> Destination<'a> {
         let (name, port) = match parts[..] {
             [name] => (name, ""),
             [name, port] | ["" | "http", name, port] => (name, port),
-            ["https", ..] => return Err(Status::bad_request("the proxy supports only http, not https").into()),
-            _ => return Err(Status::bad_request(format!("invalid {} request {text:?}", kind.singular)).into()),
+            ["https", ..] => {
+                return Err(Status::bad_request("the proxy supports only http, not https").into());
+            }
+            _ => {
+                return Err(Status::bad_request(format!(
+                    "invalid {} request {text:?}",
+                    kind.singular
+                ))
+                .into());
+            }
         };
         Ok(Destination { name, port: Some(port).filter(|port| !port.is_empty()) })
     }
@@ -82,7 +93,11 @@ pub(crate) async fn proxy(
     body: Body,
 ) -> ApiResult<Response<Body>> {
     let (prefix, suffix) = path::split_proxy_path(uri.path()).ok_or(ApiError::PageNotFound)?;
-    let is_upgrade = exchange.request.headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()));
+    let is_upgrade = exchange
+        .request
+        .headers
+        .get(header::UPGRADE)
+        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()));
     let query = uri.query().map_or_else(String::new, |query| format!("?{query}"));
     if suffix.is_empty() && !is_upgrade {
         // Relative links need the trailing slash to resolve correctly.
@@ -92,23 +107,38 @@ pub(crate) async fn proxy(
     let path_and_query = format!("{}{query}", if suffix.is_empty() { "/" } else { suffix });
     let (state, stream) = (exchange.state, exchange.throttle.open_stream()?);
     let namespace = path.namespace.as_deref().unwrap_or_default();
-    let (pod, port) = match KindStrategy::for_kind(path.kind).proxy_target.ok_or(ApiError::PageNotFound)? {
-        ProxyTarget::NodeAgent => return Ok(hold_during_response(stream, proxy_to_agent(exchange, path.kind, &destination, method, &path_and_query).await?)),
-        ProxyTarget::ServiceEndpoint => pick_endpoint(state, path.kind, namespace, &destination).await?,
+    let (pod, port) = match KindStrategy::for_kind(path.kind)
+        .proxy_target
+        .ok_or(ApiError::PageNotFound)?
+    {
+        ProxyTarget::NodeAgent => {
+            return Ok(hold_during_response(
+                stream,
+                proxy_to_agent(exchange, path.kind, &destination, method, &path_and_query).await?,
+            ));
+        }
+        ProxyTarget::ServiceEndpoint => {
+            pick_endpoint(state, path.kind, namespace, &destination).await?
+        }
         ProxyTarget::Pod => {
-            let pod = lookup::get_object(&state.storage, path.kind, Some(namespace), destination.name).await?;
+            let pod =
+                lookup::get_object(&state.storage, path.kind, Some(namespace), destination.name)
+                    .await?;
             let port = resolve_pod_port(&pod.object, &destination)?;
             (pod, port)
         }
     };
-    let address = format!("{}:{port}", pod.object["status"]["podIP"].as_str().unwrap_or(destination.name));
+    let address =
+        format!("{}:{port}", pod.object["status"]["podIP"].as_str().unwrap_or(destination.name));
     let (socket, errors) = connect(state, &pod.object, namespace, port).await?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(socket)).await.map_err(|error| unreachable_error(&address, &format_error_chain(&error)))?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(socket))
+        .await
+        .map_err(|error| unreachable_error(&address, &format_error_chain(&error)))?;
     tokio::spawn(connection.with_upgrades());
     let mut request = Request::builder().method(method).uri(&path_and_query);
     forward_headers(&mut request, exchange, &address, is_upgrade);
-    let has_known_length = exchange.request.headers.contains_key(header::CONTENT_LENGTH) || body.is_end_stream();
+    let has_known_length =
+        exchange.request.headers.contains_key(header::CONTENT_LENGTH) || body.is_end_stream();
     if !has_known_length {
         // Otherwise the body of a GET would be dropped.
         request = request.header(header::TRANSFER_ENCODING, "chunked");
@@ -123,7 +153,8 @@ pub(crate) async fn proxy(
     match response {
         Ok(response) => Ok(relay_response(exchange, (response, stream), prefix, &address)),
         Err(error) => {
-            let reason = read_agent_error(errors).await.unwrap_or_else(|| format_error_chain(&error));
+            let reason =
+                read_agent_error(errors).await.unwrap_or_else(|| format_error_chain(&error));
             Err(unreachable_error(&address, &reason))
         }
     }
@@ -151,24 +182,43 @@ async fn read_agent_error(mut errors: Incoming) -> Option<String> {
 /// Returns the requested port, or else the first declared container port.
 fn resolve_pod_port(pod: &Value, destination: &Destination<'_>) -> ApiResult<u16> {
     if let Some(port) = destination.port {
-        return port
-            .parse()
-            .ok()
-            .filter(|port| *port > 0)
-            .ok_or_else(|| Status::bad_request(format!("invalid pod request: {port:?} is not a port")).into());
+        return port.parse().ok().filter(|port| *port > 0).ok_or_else(|| {
+            Status::bad_request(format!("invalid pod request: {port:?} is not a port")).into()
+        });
     }
     let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
     let first = containers.filter_map(|container| container["ports"].as_array()).flatten().next();
-    Ok(first.and_then(|port| port["containerPort"].as_u64()).and_then(|port| port.try_into().ok()).unwrap_or(DEFAULT_PORT))
+    Ok(first
+        .and_then(|port| port["containerPort"].as_u64())
+        .and_then(|port| port.try_into().ok())
+        .unwrap_or(DEFAULT_PORT))
 }
 
 /// Picks a random ready Pod of a Service and returns it with its port.
-async fn pick_endpoint(state: &HandlerState, kind: &Kind, namespace: &str, destination: &Destination<'_>) -> ApiResult<(Arc<DecodedObject>, u16)> {
-    let service = lookup::get_object(&state.storage, kind, Some(namespace), destination.name).await?;
+async fn pick_endpoint(
+    state: &HandlerState,
+    kind: &Kind,
+    namespace: &str,
+    destination: &Destination<'_>,
+) -> ApiResult<(Arc<DecodedObject>, u16)> {
+    let service =
+        lookup::get_object(&state.storage, kind, Some(namespace), destination.name).await?;
     let port_name = resolve_port_name(&service.object, destination)?;
-    let no_endpoints = || ApiError::from(Status::unavailable(format!("no endpoints available for service {:?}", destination.name)));
+    let no_endpoints = || {
+        ApiError::from(Status::unavailable(format!(
+            "no endpoints available for service {:?}",
+            destination.name
+        )))
+    };
     let core_kind = |kind| kinds::by_kind("v1", kind).ok_or(ApiError::PageNotFound);
-    let endpoints = lookup::get_object(&state.storage, core_kind("Endpoints")?, Some(namespace), destination.name).await.map_err(|_| no_endpoints())?;
+    let endpoints = lookup::get_object(
+        &state.storage,
+        core_kind("Endpoints")?,
+        Some(namespace),
+        destination.name,
+    )
+    .await
+    .map_err(|_| no_endpoints())?;
     let mut candidates = ready_pods(&endpoints.object, port_name);
     if candidates.is_empty() {
         return Err(no_endpoints());
@@ -185,14 +235,20 @@ fn resolve_port_name<'a>(service: &'a Value, destination: &Destination<'a>) -> A
     match (destination.port, ports) {
         (None, [only]) => Ok(name(only)),
         (None, _) => Ok(""),
-        (Some(text), _) => {
-            match text.parse::<u64>() {
-                Ok(number) => ports.iter().find(|port| port["port"].as_u64() == Some(number)).map(name).ok_or_else(|| {
-                    Status::unavailable(format!("no service port {number} found for service {:?}", meta::name(service))).into()
+        (Some(text), _) => match text.parse::<u64>() {
+            Ok(number) => ports
+                .iter()
+                .find(|port| port["port"].as_u64() == Some(number))
+                .map(name)
+                .ok_or_else(|| {
+                    Status::unavailable(format!(
+                        "no service port {number} found for service {:?}",
+                        meta::name(service)
+                    ))
+                    .into()
                 }),
-                Err(_) => Ok(text),
-            }
-        }
+            Err(_) => Ok(text),
+        },
     }
 }
 
@@ -202,31 +258,64 @@ fn ready_pods<'a>(endpoints: &'a Value, port: &str) -> Vec<(&'a str, u16)> {
     let mut found = Vec::new();
     for subset in list(&endpoints["subsets"]) {
         let has_name = |candidate: &&Value| candidate["name"].as_str().unwrap_or_default() == port;
-        let Some(number) = list(&subset["ports"]).find(has_name).and_then(|port| port["port"].as_u64()?.try_into().ok()) else { continue };
-        let pods = list(&subset["addresses"]).filter(|address| address["targetRef"]["kind"] == "Pod");
-        found.extend(pods.filter_map(|address| Some((address["targetRef"]["name"].as_str()?, number))));
+        let Some(number) = list(&subset["ports"])
+            .find(has_name)
+            .and_then(|port| port["port"].as_u64()?.try_into().ok())
+        else {
+            continue;
+        };
+        let pods =
+            list(&subset["addresses"]).filter(|address| address["targetRef"]["kind"] == "Pod");
+        found.extend(
+            pods.filter_map(|address| Some((address["targetRef"]["name"].as_str()?, number))),
+        );
     }
     found
 }
 
 /// Connects to a Pod's port through its node agent. Returns the connection and the agent's error
 /// stream.
-async fn connect(state: &HandlerState, pod: &Value, namespace: &str, port: u16) -> ApiResult<(tokio::io::DuplexStream, Incoming)> {
+async fn connect(
+    state: &HandlerState,
+    pod: &Value,
+    namespace: &str,
+    port: u16,
+) -> ApiResult<(tokio::io::DuplexStream, Incoming)> {
     let name = meta::name(pod);
-    let node =
-        find_pod_node(&state.storage, pod).await?.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
-    let path = format!("/portForward/{}/{}/{}?outside=1", percent_encode(namespace), percent_encode(name), percent_encode(meta::uid(pod)));
-    let response = state.node_agents.upgrade(&node.object, Method::POST, &path, port_forward_request_headers()).await?;
-    let socket =
-        hyper::upgrade::on(response).await.map_err(|error| Status::internal(format!("failed to upgrade the node agent connection: {}", format_error_chain(&error))))?;
+    let node = find_pod_node(&state.storage, pod)
+        .await?
+        .ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
+    let path = format!(
+        "/portForward/{}/{}/{}?outside=1",
+        percent_encode(namespace),
+        percent_encode(name),
+        percent_encode(meta::uid(pod))
+    );
+    let response = state
+        .node_agents
+        .upgrade(&node.object, Method::POST, &path, port_forward_request_headers())
+        .await?;
+    let socket = hyper::upgrade::on(response).await.map_err(|error| {
+        Status::internal(format!(
+            "failed to upgrade the node agent connection: {}",
+            format_error_chain(&error)
+        ))
+    })?;
     Ok(connect_port(TokioIo::new(socket), port).await)
 }
 
 /// Sets the headers of the request forwarded to the Pod.
-fn forward_headers(request: &mut request::Builder, exchange: &Exchange<'_>, address: &str, is_upgrade: bool) {
+fn forward_headers(
+    request: &mut request::Builder,
+    exchange: &Exchange<'_>,
+    address: &str,
+    is_upgrade: bool,
+) {
     let Some(headers) = request.headers_mut() else { return };
     for (name, value) in &exchange.request.headers {
-        let is_stripped = STRIPPED_HEADERS.contains(name) || name.as_str() == KEEP_ALIVE || name.as_str().starts_with(IMPERSONATION);
+        let is_stripped = STRIPPED_HEADERS.contains(name)
+            || name.as_str() == KEEP_ALIVE
+            || name.as_str().starts_with(IMPERSONATION);
         if !is_stripped || (is_upgrade && (name == header::CONNECTION || name == header::UPGRADE)) {
             headers.append(name.clone(), value.clone());
         }
@@ -234,7 +323,9 @@ fn forward_headers(request: &mut request::Builder, exchange: &Exchange<'_>, addr
     if let Ok(host) = HeaderValue::from_str(address) {
         headers.insert(header::HOST, host);
     }
-    if let Some(Ok(client_ip)) = exchange.request.peer.map(|peer| HeaderValue::from_str(&peer.ip().to_string())) {
+    if let Some(Ok(client_ip)) =
+        exchange.request.peer.map(|peer| HeaderValue::from_str(&peer.ip().to_string()))
+    {
         headers.append(FORWARDED_FOR, client_ip);
     }
 }
@@ -250,7 +341,13 @@ fn relay_response(
     if let (true, Some(client)) = (is_upgrade, exchange.request.upgrade.clone()) {
         let pod = hyper::upgrade::on(&mut response);
         let is_websocket = exchange.request.headers.contains_key(header::SEC_WEBSOCKET_KEY);
-        tokio::spawn(streams::bridge(client, pod, is_websocket, exchange.request.stop.clone(), stream.clone()));
+        tokio::spawn(streams::bridge(
+            client,
+            pod,
+            is_websocket,
+            exchange.request.stop.clone(),
+            stream.clone(),
+        ));
     }
     let (mut parts, body) = response.into_parts();
     if !is_upgrade {
@@ -260,7 +357,10 @@ fn relay_response(
     ORIGIN_WIDE_HEADERS.iter().for_each(|name| drop(parts.headers.remove(*name)));
     rewrite_location(&mut parts.headers, prefix, address);
     scope_cookies(&mut parts.headers, prefix);
-    hold_during_response(stream, Response::from_parts(parts, exchange.request.until_stopped(Body::new(body))))
+    hold_during_response(
+        stream,
+        Response::from_parts(parts, exchange.request.until_stopped(Body::new(body))),
+    )
 }
 
 /// Restricts cookies to the proxy path, so that browsers do not send them to other Pods.
@@ -279,10 +379,16 @@ fn scope_cookies(headers: &mut HeaderMap, prefix: &str) {
 
 /// Rewrites a redirect to the Pod itself so that it stays under `…/proxy`.
 fn rewrite_location(headers: &mut HeaderMap, prefix: &str, address: &str) {
-    let Some(location) = headers.get(header::LOCATION).and_then(|location| location.to_str().ok()) else { return };
+    let Some(location) = headers.get(header::LOCATION).and_then(|location| location.to_str().ok())
+    else {
+        return;
+    };
     // URLs usually omit the default port.
     let host = address.strip_suffix(":80").unwrap_or(address);
-    let path = location.strip_prefix("http://").and_then(|rest| rest.strip_prefix(address).or_else(|| rest.strip_prefix(host))).unwrap_or(location);
+    let path = location
+        .strip_prefix("http://")
+        .and_then(|rest| rest.strip_prefix(address).or_else(|| rest.strip_prefix(host)))
+        .unwrap_or(location);
     if path.starts_with('/')
         && !path.starts_with("//")
         && let Ok(location) = HeaderValue::from_str(&format!("{prefix}{path}"))
@@ -292,24 +398,39 @@ fn rewrite_location(headers: &mut HeaderMap, prefix: &str, address: &str) {
 }
 
 /// Proxies a request to the node agent itself. Only GET is supported.
-async fn proxy_to_agent(exchange: &Exchange<'_>, kind: &Kind, destination: &Destination<'_>, method: &Method, path_and_query: &str) -> ApiResult<Response<Body>> {
+async fn proxy_to_agent(
+    exchange: &Exchange<'_>,
+    kind: &Kind,
+    destination: &Destination<'_>,
+    method: &Method,
+    path_and_query: &str,
+) -> ApiResult<Response<Body>> {
     let node = lookup::get_object(&exchange.state.storage, kind, None, destination.name).await?;
-    let agent_port = node.object["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().map(|port| port.to_string());
+    let agent_port = node.object["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"]
+        .as_u64()
+        .map(|port| port.to_string());
     if destination.port.is_some_and(|port| agent_port.as_deref() != Some(port)) {
-        return Err(Status::bad_request("the node proxy can reach only the node agent's port").into());
+        return Err(
+            Status::bad_request("the node proxy can reach only the node agent's port").into()
+        );
     }
     if method != Method::GET {
         return Err(Status::method_not_allowed(&method.as_str().to_lowercase(), kind).into());
     }
-    let response = exchange.state.node_agents.call(&node.object, Method::GET, path_and_query, HeaderMap::new()).await?;
+    let response = exchange
+        .state
+        .node_agents
+        .call(&node.object, Method::GET, path_and_query, HeaderMap::new())
+        .await?;
     Ok(response.map(|body| exchange.request.until_stopped(Body::new(body))))
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use piecework_json::json;
+
+    use super::*;
 
     #[test]
     fn parses_names_and_ports() {
@@ -324,7 +445,9 @@ mod tests {
             ("a:b:c:d", None),
         ];
         for (text, expected) in cases {
-            let found = Destination::parse(kind, text).ok().map(|destination| (destination.name, destination.port));
+            let found = Destination::parse(kind, text)
+                .ok()
+                .map(|destination| (destination.name, destination.port));
             assert_eq!(found, expected, "{text}");
         }
         let destination = |port| Destination { name: "p", port };
@@ -332,19 +455,38 @@ mod tests {
         assert_eq!(resolve_pod_port(&pod, &destination(None)).ok(), Some(8000));
         assert_eq!(resolve_pod_port(&json!({}), &destination(None)).ok(), Some(80));
         assert_eq!(resolve_pod_port(&pod, &destination(Some("9"))).ok(), Some(9));
-        assert!(resolve_pod_port(&pod, &destination(Some("http"))).is_err() && resolve_pod_port(&pod, &destination(Some("0"))).is_err());
+        assert!(
+            resolve_pod_port(&pod, &destination(Some("http"))).is_err()
+                && resolve_pod_port(&pod, &destination(Some("0"))).is_err()
+        );
     }
 
     #[test]
     fn resolves_service_endpoints() {
-        let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"name": "a", "port": 80}, {"name": "b", "port": 90}]}});
+        let service = json!({
+            "metadata": {"name": "s"},
+            "spec": {"ports": [{"name": "a", "port": 80}, {"name": "b", "port": 90}]},
+        });
         let port = |port| resolve_port_name(&service, &Destination { name: "s", port }).ok();
-        assert_eq!([port(Some("90")), port(Some("a")), port(None), port(Some("7"))], [Some("b"), Some("a"), Some(""), None]);
-        let pod = |name: &str| json!({"ip": "10.0.0.1", "targetRef": {"kind": "Pod", "name": name}});
-        let endpoints = json!({"subsets": [
-            {"addresses": [pod("x"), {"ip": "127.0.0.1"}], "notReadyAddresses": [pod("z")], "ports": [{"name": "a", "port": 8080}]},
-            {"addresses": [pod("y")], "ports": [{"name": "b", "port": 1}, {"name": "a", "port": 8081}]},
-        ]});
+        assert_eq!(
+            [port(Some("90")), port(Some("a")), port(None), port(Some("7"))],
+            [Some("b"), Some("a"), Some(""), None]
+        );
+        let pod =
+            |name: &str| json!({"ip": "10.0.0.1", "targetRef": {"kind": "Pod", "name": name}});
+        let endpoints = json!({
+            "subsets": [
+                {
+                    "addresses": [pod("x"), {"ip": "127.0.0.1"}],
+                    "notReadyAddresses": [pod("z")],
+                    "ports": [{"name": "a", "port": 8080}],
+                },
+                {
+                    "addresses": [pod("y")],
+                    "ports": [{"name": "b", "port": 1}, {"name": "a", "port": 8081}],
+                },
+            ],
+        });
         assert_eq!(ready_pods(&endpoints, "a"), [("x", 8080), ("y", 8081)]);
         assert!(ready_pods(&endpoints, "").is_empty() && ready_pods(&json!({}), "a").is_empty());
     }

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::Value;
 use piecework_streaming::{
-    Purpose, NegotiationError, copy_frames, negotiate,
+    NegotiationError, Purpose, copy_frames, negotiate,
     negotiation::{ACCEPTED_STREAM_PROTOCOL_VERSIONS, STREAM_PROTOCOL_VERSION},
 };
 use tokio::{
@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    log::{resolve_container, percent_encode},
+    log::{percent_encode, resolve_container},
     node_client::find_pod_node,
 };
 use crate::{
@@ -52,14 +52,21 @@ static UPGRADE_HEADERS: [HeaderName; 7] = [
     STREAM_PROTOCOL_VERSION,
 ];
 
-pub(crate) async fn connect(exchange: &Exchange<'_>, kind: &Kind, namespace: &str, name: &str, subresource: &str) -> ApiResult<Response<Body>> {
+pub(crate) async fn connect(
+    exchange: &Exchange<'_>,
+    kind: &Kind,
+    namespace: &str,
+    name: &str,
+    subresource: &str,
+) -> ApiResult<Response<Body>> {
     if exchange.request.query.get("dryRun").is_some() {
         return Err(Status::bad_request("dryRun is not supported").into());
     }
     let stored = lookup::get_object(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
     let path = build_agent_path(pod, namespace, name, subresource, &exchange.request.query)?;
-    let purpose = if subresource == "portforward" { Purpose::PortForward } else { Purpose::Command };
+    let purpose =
+        if subresource == "portforward" { Purpose::PortForward } else { Purpose::Command };
     if let Err(rejection) = negotiate(purpose, &exchange.request.headers) {
         return Ok(rejection_response(rejection));
     }
@@ -68,11 +75,20 @@ pub(crate) async fn connect(exchange: &Exchange<'_>, kind: &Kind, namespace: &st
     };
     let stream = exchange.throttle.open_stream()?;
     let node = find_pod_node(&exchange.state.storage, pod).await?;
-    let node = node.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
+    let node = node
+        .ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
     let node = &node.object;
     // WebSocket upgrades use GET and SPDY upgrades use POST.
-    let method = if exchange.request.headers.contains_key(header::SEC_WEBSOCKET_KEY) { Method::GET } else { Method::POST };
-    let mut agent_response = exchange.state.node_agents.upgrade(node, method, &path, upgrade_headers(&exchange.request.headers)).await?;
+    let method = if exchange.request.headers.contains_key(header::SEC_WEBSOCKET_KEY) {
+        Method::GET
+    } else {
+        Method::POST
+    };
+    let mut agent_response = exchange
+        .state
+        .node_agents
+        .upgrade(node, method, &path, upgrade_headers(&exchange.request.headers))
+        .await?;
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = upgrade_headers(agent_response.headers());
@@ -83,7 +99,13 @@ pub(crate) async fn connect(exchange: &Exchange<'_>, kind: &Kind, namespace: &st
 }
 
 /// Copies bytes both ways until both sides close, one fails or the server stops.
-pub(crate) async fn bridge(client: OnUpgrade, agent: OnUpgrade, is_websocket: bool, mut stop: Option<ShutdownSignal>, _stream: Option<Arc<LongRunningPermit>>) {
+pub(crate) async fn bridge(
+    client: OnUpgrade,
+    agent: OnUpgrade,
+    is_websocket: bool,
+    mut stop: Option<ShutdownSignal>,
+    _stream: Option<Arc<LongRunningPermit>>,
+) {
     let (client, agent) = match try_join(client, agent).await {
         Ok(both) => both,
         Err(error) => return tracing::debug!(%error, "failed to upgrade the connection"),
@@ -93,7 +115,14 @@ pub(crate) async fn bridge(client: OnUpgrade, agent: OnUpgrade, is_websocket: bo
         if is_websocket {
             return bridge_websocket(client, agent).await;
         }
-        copy_bidirectional_with_sizes(&mut client, &mut agent, STREAM_BUFFER_BYTES, STREAM_BUFFER_BYTES).await.map(drop)
+        copy_bidirectional_with_sizes(
+            &mut client,
+            &mut agent,
+            STREAM_BUFFER_BYTES,
+            STREAM_BUFFER_BYTES,
+        )
+        .await
+        .map(drop)
     };
     tokio::select! {
         biased;
@@ -106,8 +135,12 @@ pub(crate) async fn bridge(client: OnUpgrade, agent: OnUpgrade, is_websocket: bo
 
 /// Bridges a WebSocket. Input sent before the client disconnects is still delivered, because most
 /// clients have no other way to signal EOF.
-async fn bridge_websocket(client: impl AsyncRead + AsyncWrite, agent: impl AsyncRead + AsyncWrite) -> io::Result<()> {
-    let ((mut from_client, to_client), (mut from_agent, mut to_agent)) = (split(client), split(agent));
+async fn bridge_websocket(
+    client: impl AsyncRead + AsyncWrite,
+    agent: impl AsyncRead + AsyncWrite,
+) -> io::Result<()> {
+    let ((mut from_client, to_client), (mut from_agent, mut to_agent)) =
+        (split(client), split(agent));
     let up = async {
         // Treat a broken client connection as EOF.
         let _ = copy(&mut from_client, &mut to_agent).await;
@@ -137,36 +170,57 @@ fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
 pub(crate) fn rejection_response(rejection: NegotiationError) -> Response<Body> {
     let reason = if rejection.code == 403 { "Forbidden" } else { "BadRequest" };
     let code = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::BAD_REQUEST);
-    let mut response = response::json(code, &Status::failure(rejection.code, reason, rejection.message));
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    let mut response =
+        response::json(code, &Status::failure(rejection.code, reason, rejection.message));
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     for name in rejection.accepted {
-        response.headers_mut().append(ACCEPTED_STREAM_PROTOCOL_VERSIONS, HeaderValue::from_static(name));
+        response
+            .headers_mut()
+            .append(ACCEPTED_STREAM_PROTOCOL_VERSIONS, HeaderValue::from_static(name));
     }
     response
 }
 
 /// Builds the kubelet-style path and query for the agent. Fails with 400 for invalid options.
-fn build_agent_path(pod: &Value, namespace: &str, name: &str, subresource: &str, query: &Query) -> ApiResult<String> {
+fn build_agent_path(
+    pod: &Value,
+    namespace: &str,
+    name: &str,
+    subresource: &str,
+    query: &Query,
+) -> ApiResult<String> {
     let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
-    let pod_path = format!("{}/{}/{}", percent_encode(namespace), percent_encode(name), percent_encode(uid));
+    let pod_path =
+        format!("{}/{}/{}", percent_encode(namespace), percent_encode(name), percent_encode(uid));
     let mut pairs: Vec<String> = Vec::new();
     if subresource == "portforward" {
         for port in query.all("ports").flat_map(|ports| ports.split(',')) {
-            let number: u16 = port.parse().map_err(|_| Status::bad_request(format!("query parameter ports: {port:?} is not a port")))?;
+            let number: u16 = port.parse().map_err(|_| {
+                Status::bad_request(format!("query parameter ports: {port:?} is not a port"))
+            })?;
             pairs.push(format!("port={number}"));
         }
         return Ok(with_query(format!("/portForward/{pod_path}"), &pairs));
     }
     let container = resolve_container(pod, name, query.non_empty("container"))?;
     if subresource == "exec" {
-        pairs.extend(query.all("command").map(|argument| format!("command={}", percent_encode(argument))));
+        pairs.extend(
+            query.all("command").map(|argument| format!("command={}", percent_encode(argument))),
+        );
         if pairs.is_empty() {
-            return Err(Status::bad_request("you must specify at least one command for the container").into());
+            return Err(Status::bad_request(
+                "you must specify at least one command for the container",
+            )
+            .into());
         }
     }
     // Contrary to the API reference, output is off by default: Go clients omit flags that are
     // false.
-    for (api_flag, agent_flag) in [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")] {
+    for (api_flag, agent_flag) in
+        [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")]
+    {
         if query.flag(api_flag) {
             pairs.push(format!("{agent_flag}=1"));
         }
@@ -206,22 +260,42 @@ mod tests {
     #[test]
     fn builds_agent_paths() {
         let pod = json!({"metadata": {"uid": "u-1"}, "spec": {"containers": [{"name": "a"}]}});
-        let two = json!({"metadata": {"uid": "u-1"}, "spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
+        let two = json!({
+            "metadata": {"uid": "u-1"},
+            "spec": {"containers": [{"name": "a"}, {"name": "b"}]},
+        });
         let cases: [(&Value, &str, &str, Result<&str, u16>); 10] = [
             (
                 &pod,
                 "exec",
                 "command=sh&command=-c&command=echo+%26&stdin=true&stdout=true&stderr=false&tty=1",
-                Ok("/exec/n/p/u-1/a?command=sh&command=-c&command=echo%20%26&input=1&output=1&tty=1"),
+                Ok(
+                    "/exec/n/p/u-1/a?command=sh&command=-c&command=echo%20%26&input=1&output=1&tty=1",
+                ),
             ),
-            (&pod, "exec", "command=ls&stdout=true&stderr=true", Ok("/exec/n/p/u-1/a?command=ls&output=1&error=1")),
+            (
+                &pod,
+                "exec",
+                "command=ls&stdout=true&stderr=true",
+                Ok("/exec/n/p/u-1/a?command=ls&output=1&error=1"),
+            ),
             (&pod, "exec", "stdout=true", Err(400)),
             (&two, "exec", "command=ls", Err(400)),
             (&two, "exec", "command=ls&container=b", Ok("/exec/n/p/u-1/b?command=ls")),
-            (&pod, "attach", "stdin=true&tty=true&stderr=false", Ok("/attach/n/p/u-1/a?input=1&tty=1")),
+            (
+                &pod,
+                "attach",
+                "stdin=true&tty=true&stderr=false",
+                Ok("/attach/n/p/u-1/a?input=1&tty=1"),
+            ),
             (&two, "attach", "container=b&command=x&stderr=1", Ok("/attach/n/p/u-1/b?error=1")),
             (&pod, "portforward", "", Ok("/portForward/n/p/u-1")),
-            (&pod, "portforward", "ports=80&ports=443", Ok("/portForward/n/p/u-1?port=80&port=443")),
+            (
+                &pod,
+                "portforward",
+                "ports=80&ports=443",
+                Ok("/portForward/n/p/u-1?port=80&port=443"),
+            ),
             (&pod, "portforward", "ports=x", Err(400)),
         ];
         for (pod, subresource, query, expected) in cases {

@@ -17,7 +17,7 @@ use crate::{
     admission::token_volume::POD_TOKEN_SECONDS,
     authn::tokens::{
         ISSUER,
-        claims::{PrivateClaims, ObjectRef},
+        claims::{ObjectRef, PrivateClaims},
         issue::{MAX_EXPIRATION_SECONDS, issue},
     },
     authz::nodes,
@@ -51,42 +51,75 @@ pub(crate) async fn create(
     create::check_namespace(accounts, Some(namespace), &request)?;
     let body_name = meta::name(&request);
     if !matches!(body_name, "" | "-") && body_name != name {
-        return Err(invalid(name, FieldError::invalid("metadata.name", body_name, "must match the service account name if specified")));
+        return Err(invalid(
+            name,
+            FieldError::invalid(
+                "metadata.name",
+                body_name,
+                "must match the service account name if specified",
+            ),
+        ));
     }
     let state = exchange.state;
     let account = lookup::get_object(&state.storage, accounts, Some(namespace), name).await?;
-    let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_EXPIRATION_SECONDS);
+    let seconds =
+        request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_EXPIRATION_SECONDS);
     check_expiration(seconds)?;
     let mut claims = PrivateClaims {
         namespace: namespace.to_owned(),
         node: None,
         pod: None,
         secret: None,
-        serviceaccount: ObjectRef { name: name.to_owned(), uid: meta::uid(&account.object).to_owned() },
+        serviceaccount: ObjectRef {
+            name: name.to_owned(),
+            uid: meta::uid(&account.object).to_owned(),
+        },
     };
     let reference = &request["spec"]["boundObjectRef"];
     nodes::check_token_request(&exchange.request.caller, accounts, name, reference)?;
     if reference.is_object() {
         bind(exchange, accounts, name, &request["spec"], &mut claims).await?;
     }
-    let mut audiences: Vec<String> =
-        request["spec"]["audiences"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();
+    let mut audiences: Vec<String> = request["spec"]["audiences"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect();
     if audiences.is_empty() {
         audiences.push(ISSUER.to_owned());
     }
     let now = state.storage.now();
     // As upstream, the response reports the requested expiry rather than the extended one, so
     // clients renew early.
-    let is_automounted = claims.pod.is_some() && seconds == POD_TOKEN_SECONDS && audiences == [ISSUER];
-    let token = issue(&state.authenticator, claims, audiences.clone(), if is_automounted { EXTENDED_POD_TOKEN_SECONDS } else { seconds }, now)?;
-    let mut spec = json!({"audiences": audiences, "expirationSeconds": seconds, "boundObjectRef": reference});
+    let is_automounted =
+        claims.pod.is_some() && seconds == POD_TOKEN_SECONDS && audiences == [ISSUER];
+    let token = issue(
+        &state.authenticator,
+        claims,
+        audiences.clone(),
+        if is_automounted { EXTENDED_POD_TOKEN_SECONDS } else { seconds },
+        now,
+    )?;
+    let mut spec =
+        json!({"audiences": audiences, "expirationSeconds": seconds, "boundObjectRef": reference});
     if !reference.is_object() {
         spec["boundObjectRef"] = Value::Null;
     }
     Ok(ApiResponse::created(json!({
-        "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
-        "metadata": {"name": name, "namespace": namespace, "creationTimestamp": strategy::time(now)},
-        "spec": spec, "status": {"token": token, "expirationTimestamp": strategy::time(now + SignedDuration::from_secs(seconds))},
+        "kind": "TokenRequest",
+        "apiVersion": "authentication.k8s.io/v1",
+        "metadata": {
+            "name": name,
+            "namespace": namespace,
+            "creationTimestamp": strategy::time(now),
+        },
+        "spec": spec,
+        "status": {
+            "token": token,
+            "expirationTimestamp": strategy::time(now + SignedDuration::from_secs(seconds)),
+        },
     })))
 }
 
@@ -114,7 +147,13 @@ enum BoundKind {
 }
 
 /// Validates `spec.boundObjectRef` and adds the object to the claims.
-async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Value, claims: &mut PrivateClaims) -> ApiResult<()> {
+async fn bind(
+    exchange: &Exchange<'_>,
+    accounts: &Kind,
+    account: &str,
+    spec: &Value,
+    claims: &mut PrivateClaims,
+) -> ApiResult<()> {
     let (state, reference) = (exchange.state, &spec["boundObjectRef"]);
     let namespace = claims.namespace.clone();
     let text = |field: &str| reference[field].as_str().unwrap_or("");
@@ -124,18 +163,37 @@ async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Va
         ("", "Node") => BoundKind::Node,
         ("", "Pod") => BoundKind::Pod,
         ("", "Secret") => BoundKind::Secret,
-        _ => return Err(Status::bad_request(format!("cannot bind token to object of type {group}/{version}, Kind={kind}")).into()),
+        _ => {
+            return Err(Status::bad_request(format!(
+                "cannot bind token to object of type {group}/{version}, Kind={kind}"
+            ))
+            .into());
+        }
     };
-    let Some(kind) = kinds::by_kind("v1", kind) else { return Err(Status::internal(format!("{kind} is not served")).into()) };
-    let found = lookup::get_object(&state.storage, kind, kind.namespaced().then_some(namespace.as_str()), name).await?;
+    let Some(kind) = kinds::by_kind("v1", kind) else {
+        return Err(Status::internal(format!("{kind} is not served")).into());
+    };
+    let found = lookup::get_object(
+        &state.storage,
+        kind,
+        kind.namespaced().then_some(namespace.as_str()),
+        name,
+    )
+    .await?;
     let object = &found.object;
-    if bound_kind == BoundKind::Pod && object["spec"]["serviceAccountName"].as_str().unwrap_or("") != account {
-        let message = format!("cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name.");
+    if bound_kind == BoundKind::Pod
+        && object["spec"]["serviceAccountName"].as_str().unwrap_or("") != account
+    {
+        let message = format!(
+            "cannot bind token for serviceaccount {account:?} to pod running with different \
+             serviceaccount name."
+        );
         return Err(Status::bad_request(message).into());
     }
     if !uid.is_empty() && uid != meta::uid(object) {
         let message = format!(
-            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
+            "the UID in the bound object reference ({uid}) does not match the UID in record. The \
+             object might have been deleted and then recreated"
         );
         // Upstream names the Kind here, not the resource.
         return Err(Status::conflict(&Kind { plural: kind.kind, ..*kind }, name, &message).into());
@@ -143,7 +201,13 @@ async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Va
     let bound = ObjectRef { name: name.to_owned(), uid: meta::uid(object).to_owned() };
     match bound_kind {
         BoundKind::Pod => {
-            nodes::check_token_binding(&exchange.request.caller, accounts, account, object, &spec["audiences"])?;
+            nodes::check_token_binding(
+                &exchange.request.caller,
+                accounts,
+                account,
+                object,
+                &spec["audiences"],
+            )?;
             claims.node = node_reference(&state.storage, object).await?;
             claims.pod = Some(bound);
         }
@@ -156,7 +220,12 @@ async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Va
 /// Returns a reference to the Pod's node. The UID is empty if the Node does not exist.
 async fn node_reference(storage: &Storage, pod: &Value) -> ApiResult<Option<ObjectRef>> {
     let name = pod["spec"]["nodeName"].as_str().unwrap_or("");
-    let Some(kind) = kinds::by_kind("v1", "Node").filter(|_| !name.is_empty()) else { return Ok(None) };
+    let Some(kind) = kinds::by_kind("v1", "Node").filter(|_| !name.is_empty()) else {
+        return Ok(None);
+    };
     let node = lookup::find(storage, kind, None, name).await?;
-    Ok(Some(ObjectRef { name: name.to_owned(), uid: node.as_ref().map(|node| meta::uid(&node.object)).unwrap_or_default().to_owned() }))
+    Ok(Some(ObjectRef {
+        name: name.to_owned(),
+        uid: node.as_ref().map(|node| meta::uid(&node.object)).unwrap_or_default().to_owned(),
+    }))
 }

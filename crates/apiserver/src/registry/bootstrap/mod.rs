@@ -37,8 +37,10 @@ const NAMESPACES: &[&str] = &["default", "kube-system", "kube-public", NODE_LEAS
 pub(crate) const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 const DESCRIPTION: &str = "kubernetes.io/description";
 /// Matches upstream.
-const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the \
-     internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
+const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the \
+     kube-apiserver when using internal endpoints such as the internal service IP or \
+     kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes \
+     clusters.";
 /// The Service in front of the API server, in `default`.
 pub(crate) const API_SERVER: &str = "kubernetes";
 
@@ -52,8 +54,11 @@ pub(crate) async fn initialize(registry: &Registry) -> ApiResult<()> {
 async fn ensure_namespaces(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = namespace_lifecycle::kind() else { return Ok(()) };
     for name in NAMESPACES {
-        let object =
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": {"kubernetes.io/metadata.name": name}}});
+        let object = json!({
+            "apiVersion": "v1",
+            "kind": "Namespace",
+            "metadata": {"name": name, "labels": {"kubernetes.io/metadata.name": name}},
+        });
         ensure(registry, kind, None, object).await?;
     }
     Ok(())
@@ -62,8 +67,13 @@ async fn ensure_namespaces(registry: &Registry) -> ApiResult<()> {
 async fn ensure_priority_classes(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = kinds::by_kind("scheduling.k8s.io/v1", "PriorityClass") else { return Ok(()) };
     for (name, value, description) in priority::SYSTEM_CLASSES {
-        let object = json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value,
-            "description": description});
+        let object = json!({
+            "apiVersion": "scheduling.k8s.io/v1",
+            "kind": "PriorityClass",
+            "metadata": {"name": name},
+            "value": value,
+            "description": description,
+        });
         ensure(registry, kind, None, object).await?;
     }
     Ok(())
@@ -76,12 +86,26 @@ const DEFAULT_PORT: u16 = 6443;
 /// are maintained elsewhere, where the Pod-facing address is known.
 pub(crate) async fn ensure_api_service(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = kinds::by_kind("v1", "Service") else { return Ok(()) };
-    let port = registry.cluster.advertise.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
+    let port = registry
+        .cluster
+        .advertise
+        .rsplit(':')
+        .next()
+        .and_then(|port| port.parse().ok())
+        .unwrap_or(DEFAULT_PORT);
     let object = json!({
-        "apiVersion": "v1", "kind": "Service",
-        "metadata": {"name": API_SERVER, "namespace": "default", "labels": {"component": "apiserver", "provider": "kubernetes"}},
-        "spec": {"clusterIP": cluster_ip::api_server_address().to_string(), "type": "ClusterIP",
-            "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": port}]},
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {
+            "name": API_SERVER,
+            "namespace": "default",
+            "labels": {"component": "apiserver", "provider": "kubernetes"},
+        },
+        "spec": {
+            "clusterIP": cluster_ip::api_server_address().to_string(),
+            "type": "ClusterIP",
+            "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": port}],
+        },
     });
     ensure(registry, kind, Some("default"), object).await
 }
@@ -97,7 +121,10 @@ pub(crate) async fn restore_defaults(registry: &Registry) -> ApiResult<()> {
 pub(crate) async fn add_default_objects_everywhere(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = namespace_lifecycle::kind() else { return Ok(()) };
     let mut namespaces = Vec::new();
-    scan::visit(&registry.storage, kind, None, &ListOptions::default(), &mut |item| item.into_object().map(|object| namespaces.push(object))).await?;
+    scan::visit(&registry.storage, kind, None, &ListOptions::default(), &mut |item| {
+        item.into_object().map(|object| namespaces.push(object))
+    })
+    .await?;
     for namespace in namespaces.iter().filter(|namespace| !meta::is_deleting(namespace)) {
         add_default_objects(registry, meta::name(namespace)).await?;
     }
@@ -107,10 +134,16 @@ pub(crate) async fn add_default_objects_everywhere(registry: &Registry) -> ApiRe
 /// Creates the standard objects of one namespace.
 pub(crate) async fn add_default_objects(registry: &Registry, namespace: &str) -> ApiResult<()> {
     if let Some(kind) = kinds::by_kind("v1", "ServiceAccount") {
-        let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": DEFAULT_ACCOUNT, "namespace": namespace}});
+        let object = json!({
+            "apiVersion": "v1",
+            "kind": "ServiceAccount",
+            "metadata": {"name": DEFAULT_ACCOUNT, "namespace": namespace},
+        });
         ensure(registry, kind, Some(namespace), object).await?;
     }
-    if let (Some(kind), Some(pem)) = (kinds::by_kind("v1", "ConfigMap"), registry.cluster.root_ca.get()) {
+    if let (Some(kind), Some(pem)) =
+        (kinds::by_kind("v1", "ConfigMap"), registry.cluster.root_ca.get())
+    {
         ensure_root_ca(registry, kind, namespace, pem).await?;
     }
     Ok(())
@@ -122,10 +155,12 @@ pub(crate) async fn publish_cluster_info(registry: &Registry, ca_pem: &str) -> A
     let Some(kind) = kinds::by_kind("v1", "ConfigMap") else { return Ok(()) };
     let ca = STANDARD.encode(ca_pem);
     let kubeconfig = format!(
-        "apiVersion: v1\nkind: Config\nclusters:\n- name: \"\"\n  cluster:\n    server: https://{}\n    certificate-authority-data: {ca}\n",
+        "apiVersion: v1\nkind: Config\nclusters:\n- name: \"\"\n  cluster:\n    \
+         server: https://{}\n    certificate-authority-data: {ca}\n",
         registry.cluster.advertise
     );
-    let (name, namespace) = (bootstrap_token::CLUSTER_INFO, bootstrap_token::CLUSTER_INFO_NAMESPACE);
+    let (name, namespace) =
+        (bootstrap_token::CLUSTER_INFO, bootstrap_token::CLUSTER_INFO_NAMESPACE);
     let object = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": namespace},
         "data": {(bootstrap_token::KUBECONFIG): kubeconfig},
@@ -133,7 +168,10 @@ pub(crate) async fn publish_cluster_info(registry: &Registry, ca_pem: &str) -> A
     ensure(registry, kind, Some(namespace), object).await?;
     repair(registry, kind, namespace, name, |config| {
         // With several servers, any of their addresses is acceptable.
-        if !config["data"][bootstrap_token::KUBECONFIG].as_str().is_some_and(|text| text.contains(&ca)) {
+        if !config["data"][bootstrap_token::KUBECONFIG]
+            .as_str()
+            .is_some_and(|text| text.contains(&ca))
+        {
             config["data"][bootstrap_token::KUBECONFIG] = json!(kubeconfig);
         }
     })
@@ -142,12 +180,19 @@ pub(crate) async fn publish_cluster_info(registry: &Registry, ca_pem: &str) -> A
 
 /// Returns whether the ConfigMap contains exactly this certificate and has a description.
 pub(crate) fn is_root_ca(object: &Value, pem: &str) -> bool {
-    let described = object["metadata"]["annotations"][DESCRIPTION].as_str().is_some_and(|text| !text.is_empty());
+    let described = object["metadata"]["annotations"][DESCRIPTION]
+        .as_str()
+        .is_some_and(|text| !text.is_empty());
     described && object["data"] == json!({"ca.crt": pem})
 }
 
 /// Publishes the CA certificate for Pods, replacing an outdated one.
-async fn ensure_root_ca(registry: &Registry, kind: &'static Kind, namespace: &str, pem: &str) -> ApiResult<()> {
+async fn ensure_root_ca(
+    registry: &Registry,
+    kind: &'static Kind,
+    namespace: &str,
+    pem: &str,
+) -> ApiResult<()> {
     let object = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": ROOT_CA, "namespace": namespace, "annotations": {
@@ -166,9 +211,22 @@ async fn ensure_root_ca(registry: &Registry, kind: &'static Kind, namespace: &st
 }
 
 /// Applies `change` to an existing object.
-async fn repair(registry: &Registry, kind: &'static Kind, namespace: &str, name: &str, change: impl Fn(&mut Value)) -> ApiResult<()> {
+async fn repair(
+    registry: &Registry,
+    kind: &'static Kind,
+    namespace: &str,
+    name: &str,
+    change: impl Fn(&mut Value),
+) -> ApiResult<()> {
     let caller = Identity::server();
-    let write = WriteRequest { kind, namespace: Some(namespace), name, part: Part::Main, dry_run: false, caller: &caller };
+    let write = WriteRequest {
+        kind,
+        namespace: Some(namespace),
+        name,
+        part: Part::Main,
+        dry_run: false,
+        caller: &caller,
+    };
     let result = update::apply(registry, &write, |old| {
         let mut new = old.clone();
         change(&mut new);
@@ -178,7 +236,12 @@ async fn repair(registry: &Registry, kind: &'static Kind, namespace: &str, name:
     ignore_rejection(result.map(drop), &format!("{namespace}/{name}"))
 }
 
-async fn ensure(registry: &Registry, kind: &'static Kind, namespace: Option<&str>, object: Value) -> ApiResult<()> {
+async fn ensure(
+    registry: &Registry,
+    kind: &'static Kind,
+    namespace: Option<&str>,
+    object: Value,
+) -> ApiResult<()> {
     let name = meta::name(&object).to_owned();
     // Check first, or quota admission would count the existing object twice.
     if registry.storage.store.get(&keys::object(kind, namespace, &name)).await?.0.is_some() {
@@ -188,7 +251,9 @@ async fn ensure(registry: &Registry, kind: &'static Kind, namespace: Option<&str
         Err(ApiError::Status(status)) if status.reason == "AlreadyExists" => Ok(()),
         // A terminating namespace needs no default objects.
         Err(ApiError::Status(status)) if status.has_cause("NamespaceTerminating") => Ok(()),
-        result => ignore_rejection(result.map(drop), &format!("{}/{name}", namespace.unwrap_or_default())),
+        result => {
+            ignore_rejection(result.map(drop), &format!("{}/{name}", namespace.unwrap_or_default()))
+        }
     }
 }
 

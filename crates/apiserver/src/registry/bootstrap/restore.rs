@@ -79,7 +79,11 @@ async fn follow(
                 let Some(registry) = registry.upgrade() else { return };
                 for change in changes.iter() {
                     if let Err(error) = restore(&registry, target, kind, name, change).await {
-                        tracing::warn!(%error, key = &*change.key, "failed to restore a default object");
+                        tracing::warn!(
+                            %error,
+                            key = &*change.key,
+                            "failed to restore a default object"
+                        );
                     }
                 }
             }
@@ -99,7 +103,13 @@ async fn start_watch(registry: &Registry, kind: &Kind) -> Result<Watch, StoreErr
     registry.storage.store.watch(&keys::collection(kind, None), revision).await
 }
 
-async fn restore(registry: &Registry, target: DefaultObject, kind: &Kind, name: &str, change: &Change) -> ApiResult<()> {
+async fn restore(
+    registry: &Registry,
+    target: DefaultObject,
+    kind: &Kind,
+    name: &str,
+    change: &Change,
+) -> ApiResult<()> {
     let prefix = keys::collection(kind, None);
     let relative_key = change.key.strip_prefix(prefix.as_str());
     if target == DefaultObject::NodeLeaseNamespace {
@@ -107,7 +117,9 @@ async fn restore(registry: &Registry, target: DefaultObject, kind: &Kind, name: 
         return if is_deleted { bootstrap::restore_defaults(registry).await } else { Ok(()) };
     }
     let relative_key = relative_key.and_then(|relative_key| relative_key.split_once('/'));
-    let Some((namespace, _)) = relative_key.filter(|(_, found)| *found == name) else { return Ok(()) };
+    let Some((namespace, _)) = relative_key.filter(|(_, found)| *found == name) else {
+        return Ok(());
+    };
     if target == DefaultObject::ApiService {
         let is_deleted = change.entry.is_none() && namespace == "default";
         return if is_deleted { bootstrap::ensure_api_service(registry).await } else { Ok(()) };
@@ -121,7 +133,11 @@ async fn restore(registry: &Registry, target: DefaultObject, kind: &Kind, name: 
         }
     };
     // Do not restore objects in a terminating namespace.
-    if intact || namespace_lifecycle::check_active(&registry.storage, kind, name, namespace).await.is_err() {
+    if intact
+        || namespace_lifecycle::check_active(&registry.storage, kind, name, namespace)
+            .await
+            .is_err()
+    {
         return Ok(());
     }
     bootstrap::add_default_objects(registry, namespace).await

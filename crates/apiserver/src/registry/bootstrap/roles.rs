@@ -63,24 +63,41 @@ fn aggregate(roles: &mut [Value]) {
     }
 }
 
-fn reconcile_op(registry: &Registry, mut desired: Value, stored: &BTreeMap<String, (Revision, Value)>) -> ApiResult<Option<Op>> {
+fn reconcile_op(
+    registry: &Registry,
+    mut desired: Value,
+    stored: &BTreeMap<String, (Revision, Value)>,
+) -> ApiResult<Option<Op>> {
     let kind = desired["kind"].as_str().unwrap_or_default();
-    let Some(kind) = kinds::by_kind("rbac.authorization.k8s.io/v1", kind) else { return Err(ApiError::PageNotFound) };
+    let Some(kind) = kinds::by_kind("rbac.authorization.k8s.io/v1", kind) else {
+        return Err(ApiError::PageNotFound);
+    };
     let namespace = kind.namespaced().then(|| meta::namespace(&desired).to_owned());
     let key = keys::object(kind, namespace.as_deref(), meta::name(&desired));
     let Some((revision, current)) = stored.get(&key) else {
         create::prepare_internal(registry, kind, namespace.as_deref(), &mut desired)?;
-        return Ok(Some(Op::Put { key: key.into(), expect: Expect::Absent, value: keys::encode(&desired) }));
+        return Ok(Some(Op::Put {
+            key: key.into(),
+            expect: Expect::Absent,
+            value: keys::encode(&desired),
+        }));
     };
     if current["metadata"]["annotations"][default_roles::AUTO_UPDATE] != "true" {
         return Ok(None);
     }
     let mut repaired = current.clone();
     // The aggregation controller owns an aggregated role's rules.
-    let lists: &[&str] = if current["aggregationRule"].is_object() { &[] } else { &["rules", "subjects"] };
+    let lists: &[&str] =
+        if current["aggregationRule"].is_object() { &[] } else { &["rules", "subjects"] };
     for field in lists {
         let mut items = current[*field].as_array().cloned().unwrap_or_default();
-        let missing: Vec<Value> = desired[*field].as_array().into_iter().flatten().filter(|item| !items.contains(item)).cloned().collect();
+        let missing: Vec<Value> = desired[*field]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|item| !items.contains(item))
+            .cloned()
+            .collect();
         if !missing.is_empty() {
             items.extend(missing);
             repaired[*field] = json!(items);
@@ -89,7 +106,11 @@ fn reconcile_op(registry: &Registry, mut desired: Value, stored: &BTreeMap<Strin
     if repaired == *current {
         return Ok(None);
     }
-    Ok(Some(Op::Put { key: key.into(), expect: Expect::Revision(*revision), value: keys::encode(&repaired) }))
+    Ok(Some(Op::Put {
+        key: key.into(),
+        expect: Expect::Revision(*revision),
+        value: keys::encode(&repaired),
+    }))
 }
 
 #[cfg(test)]
@@ -102,7 +123,16 @@ mod tests {
     #[tokio::test]
     async fn the_defaults_fit_into_one_etcd_transaction() {
         let server = crate::tests::server().await;
-        let seeded = server.api.registry.storage.store.list(PREFIX, None, 0, None).await.unwrap().entries.len();
+        let seeded = server
+            .api
+            .registry
+            .storage
+            .store
+            .list(PREFIX, None, 0, None)
+            .await
+            .unwrap()
+            .entries
+            .len();
         // The etcd store adds two operations of its own.
         assert!(seeded + 2 <= 128, "{seeded} objects exceed etcd's default --max-txn-ops");
     }
@@ -112,10 +142,21 @@ mod tests {
         let server = crate::tests::server().await;
         let registry = &server.api.registry;
         let before = registry.storage.store.list(PREFIX, None, 0, None).await.unwrap().entries;
-        let delete = |entry: &Entry| Op::Delete { key: entry.key.clone(), expect: Expect::Revision(entry.mod_revision) };
-        registry.storage.store.commit(Transaction { ops: before.iter().map(delete).collect(), relaxed: false }).await.unwrap();
+        let delete = |entry: &Entry| Op::Delete {
+            key: entry.key.clone(),
+            expect: Expect::Revision(entry.mod_revision),
+        };
+        registry
+            .storage
+            .store
+            .commit(Transaction { ops: before.iter().map(delete).collect(), relaxed: false })
+            .await
+            .unwrap();
         let (first, second) = tokio::join!(seed(registry), seed(registry));
         assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
-        assert_eq!(registry.storage.store.list(PREFIX, None, 0, None).await.unwrap().entries.len(), before.len());
+        assert_eq!(
+            registry.storage.store.list(PREFIX, None, 0, None).await.unwrap().entries.len(),
+            before.len()
+        );
     }
 }

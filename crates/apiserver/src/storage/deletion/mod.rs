@@ -46,13 +46,23 @@ pub(crate) enum Plan {
 }
 
 /// Returns the effect of a DELETE and any warnings for the client.
-pub(crate) fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) -> (Plan, Vec<String>) {
+pub(crate) fn plan(
+    kind: &Kind,
+    object: &Value,
+    options: &DeleteOptions,
+    now: Timestamp,
+) -> (Plan, Vec<String>) {
     let deleting = meta::is_deleting(object);
-    let grace = if kind.graceful { options.grace_period_seconds.map(clamp_grace_period) } else { None };
+    let grace =
+        if kind.graceful { options.grace_period_seconds.map(clamp_grace_period) } else { None };
     // During a grace period, a DELETE that does not shorten it changes nothing, not even the
     // finalizers.
     let current_grace = object["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
-    if deleting && kind.graceful && current_grace > 0 && grace.is_none_or(|requested| requested >= current_grace) {
+    if deleting
+        && kind.graceful
+        && current_grace > 0
+        && grace.is_none_or(|requested| requested >= current_grace)
+    {
         return (Plan::Keep, Vec::new());
     }
     let mut marked = object.clone();
@@ -76,8 +86,8 @@ pub(crate) fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Ti
 /// Returns whether a terminating object can be removed: it has no finalizers and no grace period
 /// left.
 pub(crate) fn is_removable(kind: &Kind, object: &Value) -> bool {
-    let has_spec_finalizers =
-        KindStrategy::for_kind(kind).is_namespace && object["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
+    let has_spec_finalizers = KindStrategy::for_kind(kind).is_namespace
+        && object["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
     meta::is_deleting(object)
         && meta::finalizers(object).is_empty()
         && object["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
@@ -104,7 +114,13 @@ fn initial_grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     if unscheduled || is_terminated {
         return 0;
     }
-    requested.unwrap_or_else(|| clamp_grace_period(pod["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS)))
+    requested.unwrap_or_else(|| {
+        clamp_grace_period(
+            pod["spec"]["terminationGracePeriodSeconds"]
+                .as_i64()
+                .unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS),
+        )
+    })
 }
 
 fn mark_deleting(kind: &Kind, object: &mut Value, now: Timestamp, grace: i64) {
@@ -128,13 +144,17 @@ fn shorten_grace_period(object: &mut Value, requested: Option<i64>, now: Timesta
     let metadata = &mut object["metadata"];
     let before = metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
     let Some(requested) = requested.filter(|requested| *requested < before) else { return };
-    let deadline: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
-    let new_deadline = deadline.and_then(|deadline| deadline.checked_sub(Duration::from_secs((before - requested).unsigned_abs())).ok());
+    let deadline: Option<Timestamp> =
+        metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
+    let new_deadline = deadline.and_then(|deadline| {
+        deadline.checked_sub(Duration::from_secs((before - requested).unsigned_abs())).ok()
+    });
     if let Some(new_deadline) = new_deadline {
         metadata["deletionTimestamp"] = Value::from(strategy::time(new_deadline.max(now)));
     }
     let has_elapsed = new_deadline.is_some_and(|new_deadline| new_deadline < now);
-    metadata["deletionGracePeriodSeconds"] = json!(if has_elapsed { requested.min(1) } else { requested });
+    metadata["deletionGracePeriodSeconds"] =
+        json!(if has_elapsed { requested.min(1) } else { requested });
 }
 
 fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions) -> Vec<String> {
@@ -143,9 +163,11 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
     if !kind_strategy.garbage_collected {
         return Vec::new();
     }
-    let mut finalizers: Vec<String> = meta::finalizers(object).into_iter().map(str::to_owned).collect();
-    let explicit =
-        options.propagation.or(options.orphan_dependents.map(|orphan| if orphan { Propagation::Orphan } else { Propagation::Background }));
+    let mut finalizers: Vec<String> =
+        meta::finalizers(object).into_iter().map(str::to_owned).collect();
+    let explicit = options.propagation.or(options
+        .orphan_dependents
+        .map(|orphan| if orphan { Propagation::Orphan } else { Propagation::Background }));
     let mut warnings = Vec::new();
     let policy = match explicit {
         Some(policy) => policy,
@@ -163,8 +185,12 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
         Propagation::Foreground => Some(FOREGROUND),
         Propagation::Background => None,
     };
-    finalizers.retain(|finalizer| (finalizer != ORPHAN && finalizer != FOREGROUND) || Some(finalizer.as_str()) == required);
-    if let Some(required) = required.filter(|required| !finalizers.iter().any(|finalizer| finalizer == required)) {
+    finalizers.retain(|finalizer| {
+        (finalizer != ORPHAN && finalizer != FOREGROUND) || Some(finalizer.as_str()) == required
+    });
+    if let Some(required) =
+        required.filter(|required| !finalizers.iter().any(|finalizer| finalizer == required))
+    {
         finalizers.push(required.to_owned());
     }
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {

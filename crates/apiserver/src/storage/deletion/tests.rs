@@ -11,8 +11,11 @@ fn now() -> Timestamp {
 }
 
 fn pod(node: &str, phase: &str, finalizers: &[&str], deleting: Option<(&str, i64)>) -> Value {
-    let mut pod =
-        json!({"metadata": {"name": "p", "generation": 1}, "spec": {"terminationGracePeriodSeconds": 30}, "status": {"phase": phase}});
+    let mut pod = json!({
+        "metadata": {"name": "p", "generation": 1},
+        "spec": {"terminationGracePeriodSeconds": 30},
+        "status": {"phase": phase},
+    });
     if !node.is_empty() {
         pod["spec"]["nodeName"] = json!(node);
     }
@@ -34,34 +37,60 @@ fn describe_plan(kind: &str, object: &Value, options: &DeleteOptions) -> String 
         Plan::Keep => "keep".into(),
         Plan::Store(stored) => {
             let metadata = &stored["metadata"];
-            format!("{} {}", metadata["deletionTimestamp"].as_str().unwrap(), metadata["deletionGracePeriodSeconds"])
+            format!(
+                "{} {}",
+                metadata["deletionTimestamp"].as_str().unwrap(),
+                metadata["deletionGracePeriodSeconds"]
+            )
         }
     }
 }
 
 #[test]
 fn pods_are_deleted_gracefully() {
-    let grace = |seconds| DeleteOptions { grace_period_seconds: Some(seconds), ..DeleteOptions::default() };
+    let grace =
+        |seconds| DeleteOptions { grace_period_seconds: Some(seconds), ..DeleteOptions::default() };
     let none = DeleteOptions::default();
-    let foreground = DeleteOptions { propagation: Some(Propagation::Foreground), ..DeleteOptions::default() };
+    let foreground =
+        DeleteOptions { propagation: Some(Propagation::Foreground), ..DeleteOptions::default() };
     let later = Some(("2026-01-01T00:00:20Z", 30));
     let cases = [
         ("running", pod("n", "Running", &[], None), none.clone(), "2026-01-01T00:00:30Z 30"),
         ("running, 5 s", pod("n", "Running", &[], None), grace(5), "2026-01-01T00:00:05Z 5"),
         ("running, negative", pod("n", "Running", &[], None), grace(-7), "2026-01-01T00:00:01Z 1"),
         ("running, now", pod("n", "Running", &[], None), grace(0), "remove"),
-        ("running, now, finalizer", pod("n", "Running", &["x/y"], None), grace(0), "2026-01-01T00:00:00Z 0"),
+        (
+            "running, now, finalizer",
+            pod("n", "Running", &["x/y"], None),
+            grace(0),
+            "2026-01-01T00:00:00Z 0",
+        ),
         ("unscheduled", pod("", "Pending", &[], None), none.clone(), "remove"),
         ("unscheduled, grace requested", pod("", "Pending", &[], None), grace(9), "remove"),
         ("finished", pod("n", "Succeeded", &[], None), none.clone(), "remove"),
-        ("finished, finalizer", pod("n", "Failed", &["x/y"], None), none.clone(), "2026-01-01T00:00:00Z 0"),
+        (
+            "finished, finalizer",
+            pod("n", "Failed", &["x/y"], None),
+            none.clone(),
+            "2026-01-01T00:00:00Z 0",
+        ),
         ("again", pod("n", "Running", &[], later), none.clone(), "keep"),
         ("again, with a policy", pod("n", "Running", &[], later), foreground, "keep"),
         ("again, longer", pod("n", "Running", &[], later), grace(60), "keep"),
         ("again, shorter", pod("n", "Running", &[], later), grace(10), "2026-01-01T00:00:00Z 10"),
-        ("again, already elapsed", pod("n", "Running", &[], later), grace(5), "2026-01-01T00:00:00Z 1"),
+        (
+            "again, already elapsed",
+            pod("n", "Running", &[], later),
+            grace(5),
+            "2026-01-01T00:00:00Z 1",
+        ),
         ("agent finishes", pod("n", "Running", &[], later), grace(0), "remove"),
-        ("agent finishes, finalizer", pod("n", "Running", &["x/y"], later), grace(0), "2026-01-01T00:00:00Z 0"),
+        (
+            "agent finishes, finalizer",
+            pod("n", "Running", &["x/y"], later),
+            grace(0),
+            "2026-01-01T00:00:00Z 0",
+        ),
     ];
     for (name, object, options, expected) in cases {
         assert_eq!(describe_plan("Pod", &object, &options), expected, "{name}");
@@ -73,8 +102,10 @@ type PolicyCase = (&'static [&'static str], DeleteOptions, Option<&'static [&'st
 
 #[test]
 fn policies_set_finalizers() {
-    let with = |propagation| DeleteOptions { propagation: Some(propagation), ..DeleteOptions::default() };
-    let orphan_dependents = |value| DeleteOptions { orphan_dependents: Some(value), ..DeleteOptions::default() };
+    let with =
+        |propagation| DeleteOptions { propagation: Some(propagation), ..DeleteOptions::default() };
+    let orphan_dependents =
+        |value| DeleteOptions { orphan_dependents: Some(value), ..DeleteOptions::default() };
     let cases: &[PolicyCase] = &[
         (&[], DeleteOptions::default(), Some(&["orphan"]), true),
         (&[], with(Propagation::Orphan), Some(&["orphan"]), false),
@@ -83,7 +114,12 @@ fn policies_set_finalizers() {
         (&[], orphan_dependents(true), Some(&["orphan"]), false),
         (&[], orphan_dependents(false), None, false),
         (&["orphan"], with(Propagation::Background), None, false),
-        (&["orphan", "a/b"], with(Propagation::Foreground), Some(&["a/b", "foregroundDeletion"]), false),
+        (
+            &["orphan", "a/b"],
+            with(Propagation::Foreground),
+            Some(&["a/b", "foregroundDeletion"]),
+            false,
+        ),
         (&["foregroundDeletion"], DeleteOptions::default(), Some(&["foregroundDeletion"]), false),
         (&["a/b"], with(Propagation::Background), Some(&["a/b"]), false),
     ];
@@ -110,8 +146,15 @@ fn policies_set_finalizers() {
 #[test]
 fn a_namespace_waits_for_its_finalizer() {
     let namespace = kinds::by_kind("v1", "Namespace").unwrap();
-    let object = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}});
-    let (Plan::Store(stored), _) = plan(namespace, &object, &DeleteOptions::default(), now()) else { panic!("not stored") };
+    let object = json!({
+        "metadata": {"name": "n"},
+        "spec": {"finalizers": ["kubernetes"]},
+        "status": {"phase": "Active"},
+    });
+    let (Plan::Store(stored), _) = plan(namespace, &object, &DeleteOptions::default(), now())
+    else {
+        panic!("not stored")
+    };
     assert_eq!(stored["status"]["phase"], "Terminating");
     assert!(!is_removable(namespace, &stored));
     let (second_plan, _) = plan(namespace, &stored, &DeleteOptions::default(), now());

@@ -1,11 +1,12 @@
 //! Describes ConfigMaps and Secrets in kubectl's format.
 
+use serde_json::{Value, json};
+
 use super::{
     generic::write_heading,
     text::{Description, pairs, scalar},
 };
 use crate::three_way_merge::LAST_APPLIED;
-use serde_json::{Value, json};
 
 /// Writes a ConfigMap with its data.
 pub fn describe_config_map(object: &Value, out: &mut Description) {
@@ -28,7 +29,10 @@ pub fn describe_config_map(object: &Value, out: &mut Description) {
 pub fn describe_secret(object: &Value, out: &mut Description) {
     // The last-applied annotation contains the secret values.
     let mut metadata = object["metadata"].clone();
-    metadata.get_mut("annotations").and_then(Value::as_object_mut).map(|annotations| annotations.remove(LAST_APPLIED));
+    metadata
+        .get_mut("annotations")
+        .and_then(Value::as_object_mut)
+        .map(|annotations| annotations.remove(LAST_APPLIED));
     write_heading(&json!({"metadata": metadata}), out);
     out.raw(0, "");
     out.line(0, "Type", scalar(&object["type"]));

@@ -2,9 +2,10 @@
 //!
 //! References to ConfigMaps and Secrets are shown unresolved.
 
-use super::text::{Description, scalar};
 use piecework_api::quantity::Quantity;
 use serde_json::Value;
+
+use super::text::{Description, scalar};
 
 /// Writes `envFrom` and `env`. `pod` is the Pod's metadata, or `None` for a template.
 pub fn describe_environment(container: &Value, pod: Option<&Value>, out: &mut Description) {
@@ -13,19 +14,28 @@ pub fn describe_environment(container: &Value, pod: Option<&Value>, out: &mut De
     if !sources.is_empty() {
         out.section("Environment Variables from", sources);
     }
-    let variables = list("env").map(|variable| format!("{}:\t{}", scalar(&variable["name"]), format_value(variable, container, pod)));
+    let variables = list("env").map(|variable| {
+        format!("{}:\t{}", scalar(&variable["name"]), format_value(variable, container, pod))
+    });
     out.section("Environment", variables.collect());
 }
 
 /// Formats one `envFrom` entry.
 fn format_source(source: &Value) -> String {
-    let (kind, reference) =
-        if source["secretRef"].is_object() { ("Secret", &source["secretRef"]) } else { ("ConfigMap", &source["configMapRef"]) };
+    let (kind, reference) = if source["secretRef"].is_object() {
+        ("Secret", &source["secretRef"])
+    } else {
+        ("ConfigMap", &source["configMapRef"])
+    };
     let prefix = match source["prefix"].as_str() {
         Some(prefix) if !prefix.is_empty() => format!(" with prefix '{prefix}'"),
         _ => String::new(),
     };
-    format!("{}\t{kind}{prefix}\tOptional: {}", scalar(&reference["name"]), reference["optional"] == true)
+    format!(
+        "{}\t{kind}{prefix}\tOptional: {}",
+        scalar(&reference["name"]),
+        reference["optional"] == true
+    )
 }
 
 fn format_value(variable: &Value, container: &Value, pod: Option<&Value>) -> String {
@@ -33,7 +43,10 @@ fn format_value(variable: &Value, container: &Value, pod: Option<&Value>) -> Str
     let (field, resource) = (&source["fieldRef"], &source["resourceFieldRef"]);
     let key = |reference: &Value, origin: &str| {
         let (key, name) = (scalar(&reference["key"]), scalar(&reference["name"]));
-        format!("<set to the key '{key}' {origin} '{name}'>\tOptional: {}", reference["optional"] == true)
+        format!(
+            "<set to the key '{key}' {origin} '{name}'>\tOptional: {}",
+            reference["optional"] == true
+        )
     };
     if let Some(path) = field["fieldPath"].as_str() {
         // kubectl resolves only these two fields.
@@ -42,7 +55,11 @@ fn format_value(variable: &Value, container: &Value, pod: Option<&Value>) -> Str
             "metadata.namespace" => pod.map(|metadata| scalar(&metadata["namespace"])),
             _ => None,
         };
-        format!("{} ({}:{path})", resolved.unwrap_or_default(), field["apiVersion"].as_str().unwrap_or("v1"))
+        format!(
+            "{} ({}:{path})",
+            resolved.unwrap_or_default(),
+            field["apiVersion"].as_str().unwrap_or("v1")
+        )
     } else if let Some(name) = resource["resource"].as_str() {
         format!("{} ({name})", resource_amount(container, name, &scalar(&resource["divisor"])))
     } else if source["secretKeyRef"].is_object() {

@@ -1,10 +1,20 @@
 //! Describes kinds that have no dedicated format.
 
-use super::text::{Description, scalar};
 use serde_json::Value;
 
+use super::text::{Description, scalar};
+
 /// Metadata fields that are already in the heading or are not useful to readers.
-const SKIPPED: [&str; 8] = ["name", "namespace", "labels", "annotations", "managedFields", "uid", "resourceVersion", "generation"];
+const SKIPPED: [&str; 8] = [
+    "name",
+    "namespace",
+    "labels",
+    "annotations",
+    "managedFields",
+    "uid",
+    "resourceVersion",
+    "generation",
+];
 
 /// Writes the metadata, then all other fields as a tree. Must not be used for Secrets, because it
 /// prints every value.
@@ -12,8 +22,12 @@ pub fn describe_object(object: &Value, out: &mut Description) {
     write_heading(object, out);
     out.line(0, "API Version", scalar(&object["apiVersion"]));
     out.line(0, "Kind", scalar(&object["kind"]));
-    let mut rest: Vec<_> =
-        object["metadata"].as_object().into_iter().flatten().filter(|(key, _)| !SKIPPED.contains(&key.as_str())).collect();
+    let mut rest: Vec<_> = object["metadata"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| !SKIPPED.contains(&key.as_str()))
+        .collect();
     rest.sort_by(|a, b| a.0.cmp(b.0));
     if !rest.is_empty() {
         out.raw(0, "Metadata:");
@@ -21,8 +35,12 @@ pub fn describe_object(object: &Value, out: &mut Description) {
             write_field(1, key, value, out);
         }
     }
-    let mut fields: Vec<_> =
-        object.as_object().into_iter().flatten().filter(|(key, _)| !["apiVersion", "kind", "metadata"].contains(&key.as_str())).collect();
+    let mut fields: Vec<_> = object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| !["apiVersion", "kind", "metadata"].contains(&key.as_str()))
+        .collect();
     fields.sort_by(|a, b| a.0.cmp(b.0));
     for (key, value) in fields {
         write_field(0, key, value, out);

@@ -1,12 +1,12 @@
 //! Describes Jobs and CronJobs (spec/jobs.md 10.4, 10.5).
 
+use serde_json::Value;
+
 use super::{
     template,
-    text::{Description, format_elapsed, controlled_by, scalar, format_time},
+    text::{Description, controlled_by, format_elapsed, format_time, scalar},
 };
-use crate::commands::logs::format_selector;
-use crate::output::table::format_labels;
-use serde_json::Value;
+use crate::{commands::logs::format_selector, output::table::format_labels};
 
 /// The list of completed indexes is truncated at the first comma after this many characters.
 const MAX_INDEXES_LENGTH: usize = 50;
@@ -17,7 +17,11 @@ pub fn describe_job(job: &Value, out: &mut Description) {
     out.line(0, "Name", scalar(&metadata["name"]));
     out.line(0, "Namespace", scalar(&metadata["namespace"]));
     if !spec["selector"].is_null() {
-        out.line(0, "Selector", format_selector(&spec["selector"]).unwrap_or_else(|| "<none>".into()));
+        out.line(
+            0,
+            "Selector",
+            format_selector(&spec["selector"]).unwrap_or_else(|| "<none>".into()),
+        );
     }
     out.map(0, "Labels", &metadata["labels"]);
     out.annotations(0, &metadata["annotations"]);
@@ -43,11 +47,17 @@ pub fn describe_job(job: &Value, out: &mut Description) {
         out.line(0, "Active Deadline Seconds", format!("{seconds}s"));
     }
     let count = |field: &str| status[field].as_i64().unwrap_or(0);
-    let ready = status["ready"].as_i64().map(|ready| format!(" ({ready} Ready)")).unwrap_or_default();
+    let ready =
+        status["ready"].as_i64().map(|ready| format!(" ({ready} Ready)")).unwrap_or_default();
     out.line(
         0,
         "Pods Statuses",
-        format!("{} Active{ready} / {} Succeeded / {} Failed", count("active"), count("succeeded"), count("failed")),
+        format!(
+            "{} Active{ready} / {} Succeeded / {} Failed",
+            count("active"),
+            count("succeeded"),
+            count("failed")
+        ),
     );
     if spec["completionMode"] == "Indexed" {
         out.line(0, "Completed Indexes", truncate_indexes(&scalar(&status["completedIndexes"])));
@@ -69,18 +79,28 @@ pub fn describe_cron_job(job: &Value, out: &mut Description) {
     out.line(0, "Time Zone", or_unset(&spec["timeZone"]));
     out.line(0, "Successful Job History Limit", or_unset(&spec["successfulJobsHistoryLimit"]));
     out.line(0, "Failed Job History Limit", or_unset(&spec["failedJobsHistoryLimit"]));
-    let deadline = spec["startingDeadlineSeconds"].as_i64().map_or("<unset>".to_string(), |s| format!("{s}s"));
+    let deadline =
+        spec["startingDeadlineSeconds"].as_i64().map_or("<unset>".to_string(), |s| format!("{s}s"));
     out.line(0, "Starting Deadline Seconds", deadline);
-    out.line(0, "Selector", format_selector(&job_spec["selector"]).unwrap_or_else(|| "<unset>".into()));
+    out.line(
+        0,
+        "Selector",
+        format_selector(&job_spec["selector"]).unwrap_or_else(|| "<unset>".into()),
+    );
     out.line(0, "Parallelism", or_unset(&job_spec["parallelism"]));
     out.line(0, "Completions", or_unset(&job_spec["completions"]));
     if let Some(seconds) = job_spec["activeDeadlineSeconds"].as_i64() {
         out.line(0, "Active Deadline Seconds", format!("{seconds}s"));
     }
     template::describe_template(&job_spec["template"], out);
-    let last = if status["lastScheduleTime"].is_null() { "<unset>".to_string() } else { format_time(&status["lastScheduleTime"]) };
+    let last = if status["lastScheduleTime"].is_null() {
+        "<unset>".to_string()
+    } else {
+        format_time(&status["lastScheduleTime"])
+    };
     out.line(0, "Last Schedule Time", last);
-    let active: Vec<String> = status["active"].as_array().into_iter().flatten().map(|job| scalar(&job["name"])).collect();
+    let active: Vec<String> =
+        status["active"].as_array().into_iter().flatten().map(|job| scalar(&job["name"])).collect();
     out.line(0, "Active Jobs", if active.is_empty() { "<none>".into() } else { active.join(", ") });
 }
 
@@ -98,7 +118,8 @@ fn truncate_indexes(indexes: &str) -> String {
     if indexes.is_empty() {
         return "<none>".into();
     }
-    let comma = indexes.char_indices().position(|(index, c)| index >= MAX_INDEXES_LENGTH && c == ',');
+    let comma =
+        indexes.char_indices().position(|(index, c)| index >= MAX_INDEXES_LENGTH && c == ',');
     match comma {
         Some(index) => format!("{},...", &indexes[..index]),
         None => indexes.to_string(),
@@ -118,7 +139,12 @@ mod tests {
     fn truncates_indexes_at_comma() {
         let long = (0..40).map(|n| (n * 2).to_string()).collect::<Vec<_>>().join(",");
         let truncated = truncate_indexes(&long);
-        assert!(truncated.ends_with(",...") && truncated.len() < 60 && long.starts_with(truncated.trim_end_matches("...").trim_end_matches(',')), "{truncated}");
+        assert!(
+            truncated.ends_with(",...")
+                && truncated.len() < 60
+                && long.starts_with(truncated.trim_end_matches("...").trim_end_matches(',')),
+            "{truncated}"
+        );
         for (input, expected) in [("", "<none>"), ("0-4,7", "0-4,7")] {
             assert_eq!(truncate_indexes(input), expected);
         }

@@ -14,14 +14,13 @@ mod tests;
 mod text;
 mod volumes;
 
-use super::select::{SelectedObject, Selection, select};
-use crate::Context;
-use crate::discovery::Resources;
-use crate::error::Failure;
-use crate::options::DescribeOptions;
-use crate::output::align::align;
-use crate::watcher::list;
 use serde_json::Value;
+
+use super::select::{SelectedObject, Selection, select};
+use crate::{
+    Context, discovery::Resources, error::Failure, options::DescribeOptions, output::align::align,
+    watcher::list,
+};
 
 /// Describes the selected objects.
 ///
@@ -33,7 +32,9 @@ pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(),
     let selection = Selection {
         targets: &options.targets,
         selector: options.selector.as_deref(),
-        all: options.selector.is_none() && options.targets.len() == 1 && !options.targets[0].contains('/'),
+        all: options.selector.is_none()
+            && options.targets.len() == 1
+            && !options.targets[0].contains('/'),
         all_namespaces: options.all_namespaces,
         ..Selection::default()
     };
@@ -65,12 +66,19 @@ pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(),
 }
 
 /// Returns the object with this name or, if there is none, all objects with this name prefix.
-async fn find_by_name_or_prefix(context: &Context, object: &SelectedObject) -> Result<Vec<Value>, Failure> {
+async fn find_by_name_or_prefix(
+    context: &Context,
+    object: &SelectedObject,
+) -> Result<Vec<Value>, Failure> {
     match context.server.get(&object.path()).await {
         Ok(found) => Ok(vec![found]),
         Err(failure) if failure.is_not_found() => {
-            let (all, _) = list(&context.server, &object.resource.collection_path(Some(&object.namespace))).await?;
-            let has_prefix = |item: &Value| item["metadata"]["name"].as_str().is_some_and(|name| name.starts_with(&object.name));
+            let (all, _) =
+                list(&context.server, &object.resource.collection_path(Some(&object.namespace)))
+                    .await?;
+            let has_prefix = |item: &Value| {
+                item["metadata"]["name"].as_str().is_some_and(|name| name.starts_with(&object.name))
+            };
             let found: Vec<Value> = all.into_iter().filter(has_prefix).collect();
             if found.is_empty() { Err(failure) } else { Ok(found) }
         }
@@ -81,7 +89,10 @@ async fn find_by_name_or_prefix(context: &Context, object: &SelectedObject) -> R
 fn describe_one(context: &Context, object: &Value, events: &[Value]) -> String {
     let now = context.clock.now();
     let mut out = text::Description::default();
-    match (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default()) {
+    match (
+        object["apiVersion"].as_str().unwrap_or_default(),
+        object["kind"].as_str().unwrap_or_default(),
+    ) {
         ("batch/v1", "Job") => job::describe_job(object, &mut out),
         ("batch/v1", "CronJob") => job::describe_cron_job(object, &mut out),
         ("v1", "Pod") => pod::describe_pod(object, &mut out),

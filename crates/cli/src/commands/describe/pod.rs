@@ -1,12 +1,13 @@
 //! Describes Pods.
 
+use serde_json::Value;
+
 use super::{
     job::join_labels,
-    template::{LivePod, describe_resources, describe_containers, format_tolerations},
-    text::{Description, controlled_by, scalar, format_time},
+    template::{LivePod, describe_containers, describe_resources, format_tolerations},
+    text::{Description, controlled_by, format_time, scalar},
     volumes::describe_volumes,
 };
-use serde_json::Value;
 
 /// Writes a Pod's fields in kubectl's order.
 pub fn describe_pod(pod: &Value, out: &mut Description) {
@@ -27,8 +28,14 @@ pub fn describe_pod(pod: &Value, out: &mut Description) {
     }
     out.map(0, "Labels", &metadata["labels"]);
     out.annotations(0, &metadata["annotations"]);
-    if metadata["deletionTimestamp"].is_string() && !status["phase"].as_str().is_some_and(piecework_api::pod::is_terminal_phase) {
-        out.line(0, "Status", format!("Terminating (since {})", format_time(&metadata["deletionTimestamp"])));
+    if metadata["deletionTimestamp"].is_string()
+        && !status["phase"].as_str().is_some_and(piecework_api::pod::is_terminal_phase)
+    {
+        out.line(
+            0,
+            "Status",
+            format!("Terminating (since {})", format_time(&metadata["deletionTimestamp"])),
+        );
         if let Some(seconds) = metadata["deletionGracePeriodSeconds"].as_i64() {
             out.line(0, "Termination Grace Period", format!("{seconds}s"));
         }
@@ -55,7 +62,13 @@ pub fn describe_pod(pod: &Value, out: &mut Description) {
         ("Ephemeral Containers", "ephemeralContainers", "ephemeralContainerStatuses"),
     ] {
         if spec[field].as_array().is_some_and(|list| !list.is_empty()) {
-            describe_containers(0, title, &spec[field], Some(LivePod { metadata, statuses: &status[statuses] }), out);
+            describe_containers(
+                0,
+                title,
+                &spec[field],
+                Some(LivePod { metadata, statuses: &status[statuses] }),
+                out,
+            );
         }
     }
     describe_conditions(status, out);
@@ -66,7 +79,8 @@ pub fn describe_pod(pod: &Value, out: &mut Description) {
 }
 
 fn describe_addresses(status: &Value, out: &mut Description) {
-    let addresses: Vec<String> = status["podIPs"].as_array().into_iter().flatten().map(|ip| scalar(&ip["ip"])).collect();
+    let addresses: Vec<String> =
+        status["podIPs"].as_array().into_iter().flatten().map(|ip| scalar(&ip["ip"])).collect();
     if addresses.is_empty() {
         out.line(0, "IPs", "<none>");
     } else {
@@ -84,7 +98,10 @@ fn describe_conditions(status: &Value, out: &mut Description) {
         out.raw(1, "Type\tStatus");
         for condition in conditions {
             // kubectl also prints a space before the tab.
-            out.raw(1, &format!("{} \t{}", scalar(&condition["type"]), scalar(&condition["status"])));
+            out.raw(
+                1,
+                &format!("{} \t{}", scalar(&condition["type"]), scalar(&condition["status"])),
+            );
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Describes a container's probe configuration in kubectl's format.
 
-use super::text::{Description, scalar};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+
+use super::text::{Description, scalar};
 
 /// Characters that must be percent-encoded in a URL path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -22,23 +23,38 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// Writes one line per configured probe.
 pub fn describe_probes(container: &Value, out: &mut Description) {
-    for (title, field) in [("Liveness", "livenessProbe"), ("Readiness", "readinessProbe"), ("Startup", "startupProbe")] {
+    for (title, field) in [
+        ("Liveness", "livenessProbe"),
+        ("Readiness", "readinessProbe"),
+        ("Startup", "startupProbe"),
+    ] {
         let probe = &container[field];
         if probe.is_object() {
             let number = |field: &str| probe[field].as_i64().unwrap_or(0);
-            let (delay, timeout, period) = (number("initialDelaySeconds"), number("timeoutSeconds"), number("periodSeconds"));
+            let (delay, timeout, period) =
+                (number("initialDelaySeconds"), number("timeoutSeconds"), number("periodSeconds"));
             let (success, failure) = (number("successThreshold"), number("failureThreshold"));
             let handler = format_action(probe);
-            out.line(0, title, format!("{handler} delay={delay}s timeout={timeout}s period={period}s #success={success} #failure={failure}"));
+            out.line(
+                0,
+                title,
+                format!(
+                    "{handler} delay={delay}s timeout={timeout}s \
+                 period={period}s #success={success} #failure={failure}"
+                ),
+            );
         }
     }
 }
 
 fn format_action(probe: &Value) -> String {
-    let (exec, http, tcp, grpc) = (&probe["exec"], &probe["httpGet"], &probe["tcpSocket"], &probe["grpc"]);
-    let host_port = |action: &Value| format!("{}:{}", scalar(&action["host"]), scalar(&action["port"]));
+    let (exec, http, tcp, grpc) =
+        (&probe["exec"], &probe["httpGet"], &probe["tcpSocket"], &probe["grpc"]);
+    let host_port =
+        |action: &Value| format!("{}:{}", scalar(&action["host"]), scalar(&action["port"]));
     if exec.is_object() {
-        let command: Vec<String> = exec["command"].as_array().into_iter().flatten().map(scalar).collect();
+        let command: Vec<String> =
+            exec["command"].as_array().into_iter().flatten().map(scalar).collect();
         format!("exec [{}]", command.join(" ").replace('\n', "\\n"))
     } else if http.is_object() {
         let path = scalar(&http["path"]);

@@ -1,13 +1,14 @@
 //! Describes Pod templates and containers.
 
+use serde_json::Value;
+
 use super::{
     environment::describe_environment,
     job::join_labels,
     probes::describe_probes,
-    text::{Description, pairs, scalar, format_time},
+    text::{Description, format_time, pairs, scalar},
     volumes::describe_volumes,
 };
-use serde_json::Value;
 
 /// Writes the `Pod Template` section.
 pub fn describe_template(template: &Value, out: &mut Description) {
@@ -47,13 +48,21 @@ pub struct LivePod<'a> {
 }
 
 /// Writes a list of containers under `title`, with their statuses if `live` is set.
-pub fn describe_containers(depth: usize, title: &str, containers: &Value, live: Option<LivePod<'_>>, out: &mut Description) {
+pub fn describe_containers(
+    depth: usize,
+    title: &str,
+    containers: &Value,
+    live: Option<LivePod<'_>>,
+    out: &mut Description,
+) {
     out.raw(depth, &format!("{title}:"));
     for container in containers.as_array().into_iter().flatten() {
         out.raw(0, &format!("{}{}:", name_indent(depth), scalar(&container["name"])));
         let mut fields = Description::default();
         // A container has no status until a node picks up the Pod.
-        let status = live.and_then(|pod| pod.statuses.as_array()?.iter().find(|status| status["name"] == container["name"]));
+        let status = live.and_then(|pod| {
+            pod.statuses.as_array()?.iter().find(|status| status["name"] == container["name"])
+        });
         describe_container(container, status, live.map(|pod| pod.metadata), &mut fields);
         for line in fields.finish().lines() {
             out.raw(2, line);
@@ -61,7 +70,12 @@ pub fn describe_containers(depth: usize, title: &str, containers: &Value, live: 
     }
 }
 
-fn describe_container(container: &Value, status: Option<&Value>, pod: Option<&Value>, out: &mut Description) {
+fn describe_container(
+    container: &Value,
+    status: Option<&Value>,
+    pod: Option<&Value>,
+    out: &mut Description,
+) {
     if let Some(status) = status {
         out.line(0, "Container ID", scalar(&status["containerID"]));
     }
@@ -112,7 +126,11 @@ fn describe_ports(container: &Value, out: &mut Description) {
     let ports = container["ports"].as_array().filter(|p| !p.is_empty());
     let port = |field: &str| -> Vec<String> {
         let protocol = |p: &Value| p["protocol"].as_str().unwrap_or("TCP").to_string();
-        ports.into_iter().flatten().map(|p| format!("{}/{}", p[field].as_i64().unwrap_or(0), protocol(p))).collect()
+        ports
+            .into_iter()
+            .flatten()
+            .map(|p| format!("{}/{}", p[field].as_i64().unwrap_or(0), protocol(p)))
+            .collect()
     };
     match ports {
         None => {
@@ -128,14 +146,20 @@ fn describe_ports(container: &Value, out: &mut Description) {
 }
 
 fn describe_mounts(container: &Value, out: &mut Description) {
-    let mut mounts: Vec<&Value> = container["volumeMounts"].as_array().into_iter().flatten().collect();
+    let mut mounts: Vec<&Value> =
+        container["volumeMounts"].as_array().into_iter().flatten().collect();
     mounts.sort_by_key(|mount| scalar(&mount["mountPath"]));
     let lines: Vec<String> = mounts
         .into_iter()
         .map(|mount| {
             let mode = if mount["readOnly"] == true { "ro" } else { "rw" };
-            let path = mount["subPath"].as_str().map(|p| format!(",path=\"{p}\"")).unwrap_or_default();
-            format!("{} from {} ({mode}{path})", scalar(&mount["mountPath"]), scalar(&mount["name"]))
+            let path =
+                mount["subPath"].as_str().map(|p| format!(",path=\"{p}\"")).unwrap_or_default();
+            format!(
+                "{} from {} ({mode}{path})",
+                scalar(&mount["mountPath"]),
+                scalar(&mount["name"])
+            )
         })
         .collect();
     out.section("Mounts", lines);

@@ -13,7 +13,14 @@ impl Description {
     /// Writes `Name:<tab>value`, indented by two spaces per level of `depth`.
     pub fn line(&mut self, depth: usize, name: &str, value: impl AsRef<str>) {
         let value = value.as_ref();
-        self.raw(depth, &if value.is_empty() && !name.is_empty() { format!("{name}:") } else { format!("{name}:\t{value}") });
+        self.raw(
+            depth,
+            &if value.is_empty() && !name.is_empty() {
+                format!("{name}:")
+            } else {
+                format!("{name}:\t{value}")
+            },
+        );
     }
 
     /// Writes an indented line verbatim.
@@ -25,7 +32,11 @@ impl Description {
 
     /// Writes a map as one `key=value` per line.
     pub fn map(&mut self, depth: usize, name: &str, map: &Value) {
-        self.entries(depth, name, pairs(map).into_iter().map(|(k, v)| format!("{k}={v}")).collect());
+        self.entries(
+            depth,
+            name,
+            pairs(map).into_iter().map(|(k, v)| format!("{k}={v}")).collect(),
+        );
     }
 
     /// Writes annotations as `key: value`. Long or multi-line values go below their key, with each
@@ -36,7 +47,10 @@ impl Description {
             if value.chars().count() + key.len() <= MAX_ANNOTATION_LENGTH && !value.contains('\n') {
                 return format!("{key}: {value}");
             }
-            let body: String = value.split('\n').map(|line| format!("\n{}\t  {}", "  ".repeat(depth), truncate(line))).collect();
+            let body: String = value
+                .split('\n')
+                .map(|line| format!("\n{}\t  {}", "  ".repeat(depth), truncate(line)))
+                .collect();
             format!("{key}:{body}")
         });
         self.entries(depth, "Annotations", entries.collect());
@@ -84,7 +98,9 @@ pub fn pairs(map: &Value) -> Vec<(String, String)> {
         .as_object()
         .into_iter()
         .flatten()
-        .map(|(key, value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_string)))
+        .map(|(key, value)| {
+            (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_string))
+        })
         .collect();
     pairs.sort();
     pairs

@@ -1,10 +1,11 @@
 //! Describes volumes in kubectl's format.
 
+use serde_json::Value;
+
 use super::{
     template::name_indent,
     text::{Description, pairs, scalar},
 };
-use serde_json::Value;
 
 /// Writes each entry of `spec.volumes` with its source.
 pub fn describe_volumes(depth: usize, volumes: &Value, out: &mut Description) {
@@ -15,7 +16,9 @@ pub fn describe_volumes(depth: usize, volumes: &Value, out: &mut Description) {
     out.raw(depth, "Volumes:");
     for volume in volumes {
         out.raw(0, &format!("{}{}:", name_indent(depth), scalar(&volume["name"])));
-        for (kind, source) in volume.as_object().into_iter().flatten().filter(|(key, _)| *key != "name") {
+        for (kind, source) in
+            volume.as_object().into_iter().flatten().filter(|(key, _)| *key != "name")
+        {
             describe_source(kind, source, out);
         }
     }
@@ -28,7 +31,14 @@ fn describe_source(kind: &str, source: &Value, out: &mut Description) {
         "emptyDir" => {
             field("Type", "EmptyDir (a temporary directory that shares a pod's lifetime)".into());
             field("Medium", scalar(&source["medium"]));
-            field("SizeLimit", if source["sizeLimit"].is_null() { "<unset>".into() } else { scalar(&source["sizeLimit"]) });
+            field(
+                "SizeLimit",
+                if source["sizeLimit"].is_null() {
+                    "<unset>".into()
+                } else {
+                    scalar(&source["sizeLimit"])
+                },
+            );
         }
         "hostPath" => {
             field("Type", "HostPath (bare host directory volume)".into());
@@ -46,24 +56,42 @@ fn describe_source(kind: &str, source: &Value, out: &mut Description) {
             field("Optional", optional(source));
         }
         "persistentVolumeClaim" => {
-            field("Type", "PersistentVolumeClaim (a reference to a PersistentVolumeClaim in the same namespace)".into());
+            field(
+                "Type",
+                "PersistentVolumeClaim (a reference to a PersistentVolumeClaim in the \
+                 same namespace)"
+                    .into(),
+            );
             field("ClaimName", scalar(&source["claimName"]));
             field("ReadOnly", (source["readOnly"] == true).to_string());
         }
         "ephemeral" => {
-            field("Type", "EphemeralVolume (an inline specification for a volume that gets created and deleted with the pod)".into());
-            field("StorageClass", scalar(&source["volumeClaimTemplate"]["spec"]["storageClassName"]));
+            field(
+                "Type",
+                "EphemeralVolume (an inline specification for a volume that gets \
+                 created and deleted with the pod)"
+                    .into(),
+            );
+            field(
+                "StorageClass",
+                scalar(&source["volumeClaimTemplate"]["spec"]["storageClassName"]),
+            );
         }
         "downwardAPI" => {
             field("Type", "DownwardAPI (a volume populated by information about the pod)".into());
             out.raw(2, "Items:");
             for item in source["items"].as_array().into_iter().flatten() {
-                let from = [&item["fieldRef"]["fieldPath"], &item["resourceFieldRef"]["resource"]].map(scalar).concat();
+                let from = [&item["fieldRef"]["fieldPath"], &item["resourceFieldRef"]["resource"]]
+                    .map(scalar)
+                    .concat();
                 out.raw(3, &format!("{from} -> {}", scalar(&item["path"])));
             }
         }
         "projected" => {
-            field("Type", "Projected (a volume that contains injected data from multiple sources)".into());
+            field(
+                "Type",
+                "Projected (a volume that contains injected data from multiple sources)".into(),
+            );
             for source in source["sources"].as_array().into_iter().flatten() {
                 if let Some(secret) = source.get("secret") {
                     field("SecretName", scalar(&secret["name"]));

@@ -2,32 +2,38 @@
 //!
 //! Success and failure come from the Job's conditions, not from the state of its Pods.
 
-use super::{
-    COMPLETE, FAILED,
-    logs::{LogItem, Logs},
-    outcome::{Outcome, containers, is_parallel, startup_problems, outcome, summary},
-    progress::Progress,
-    submit::CreatedJob,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::Pin,
 };
-use crate::Context;
-use crate::client::Server;
-use crate::error::Failure;
-use crate::limits::{LOG_DRAIN_TIMEOUT, LOG_BATCH_LINES, MAX_LOG_LINE_BYTES};
-use crate::watcher::{Change, follow, list};
+
 use futures::{
     FutureExt, Stream, StreamExt,
     future::ready,
     stream::{SelectAll, select_all},
 };
 use serde_json::Value;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    pin::Pin,
+
+use super::{
+    COMPLETE, FAILED,
+    logs::{LogItem, Logs},
+    outcome::{Outcome, containers, is_parallel, outcome, startup_problems, summary},
+    progress::Progress,
+    submit::CreatedJob,
+};
+use crate::{
+    Context,
+    client::Server,
+    error::Failure,
+    limits::{LOG_BATCH_LINES, LOG_DRAIN_TIMEOUT, MAX_LOG_LINE_BYTES},
+    watcher::{Change, follow, list},
 };
 
 /// Hints for states in which a run can wait indefinitely.
-const IMAGE_HINT: &str = "waiting for an image: check its name and registry, or use `piecework image import`; press Ctrl-C to cancel";
-const SUSPENDED_HINT: &str = "is suspended: waiting until spec.suspend is false; resume the Job, or press Ctrl-C to cancel";
+const IMAGE_HINT: &str = "waiting for an image: check its name and registry, or use `piecework \
+     image import`; press Ctrl-C to cancel";
+const SUSPENDED_HINT: &str =
+    "is suspended: waiting until spec.suspend is false; resume the Job, or press Ctrl-C to cancel";
 
 enum Update {
     Job(Change),
@@ -82,20 +88,38 @@ impl Follower {
         let mut streams: Vec<ChangeStream> = Vec::new();
         let mut warnings = BTreeSet::new();
         for (index, job) in jobs.iter().enumerate() {
-            streams.push(Box::pin(follow(&context.server, &job.object.watch_path()).map(move |change| (index, change.map(Update::Job)))));
-            streams.push(Box::pin(follow(&context.server, &job.pods_path).map(move |change| (index, change.map(Update::Pod)))));
+            streams.push(Box::pin(
+                follow(&context.server, &job.object.watch_path())
+                    .map(move |change| (index, change.map(Update::Job))),
+            ));
+            streams.push(Box::pin(
+                follow(&context.server, &job.pods_path)
+                    .map(move |change| (index, change.map(Update::Pod))),
+            ));
             // Events are optional, because the user may not be allowed to read them.
-            let events = |path| follow(&context.server, path).filter_map(|change| ready(change.ok()));
-            streams.push(Box::pin(events(&job.failed_create_events_path).map(move |change| (index, Ok(Update::FailedCreate(change))))));
+            let events =
+                |path| follow(&context.server, path).filter_map(|change| ready(change.ok()));
+            streams.push(Box::pin(
+                events(&job.failed_create_events_path)
+                    .map(move |change| (index, Ok(Update::FailedCreate(change)))),
+            ));
             if warnings.insert(&job.pod_warnings_path) {
-                streams.push(Box::pin(events(&job.pod_warnings_path).map(move |change| (index, Ok(Update::Warning(change))))));
+                streams.push(Box::pin(
+                    events(&job.pod_warnings_path)
+                        .map(move |change| (index, Ok(Update::Warning(change)))),
+                ));
             }
         }
         Self {
             prefix: jobs.len() > 1 || jobs.iter().any(|job| is_parallel(&job.job)),
             jobs: jobs
                 .iter()
-                .map(|created| FollowedJob { created: created.clone(), job: created.job.clone(), last_status_line: String::new(), outcome: None })
+                .map(|created| FollowedJob {
+                    created: created.clone(),
+                    job: created.job.clone(),
+                    last_status_line: String::new(),
+                    outcome: None,
+                })
                 .collect(),
             changes: select_all(streams),
             logs: Logs::new(&context.server),
@@ -141,7 +165,11 @@ impl Follower {
         Ok(())
     }
 
-    fn handle_change(&mut self, change: Option<(usize, Result<Update, Failure>)>, progress: &mut Progress) -> Result<(), Failure> {
+    fn handle_change(
+        &mut self,
+        change: Option<(usize, Result<Update, Failure>)>,
+        progress: &mut Progress,
+    ) -> Result<(), Failure> {
         match change {
             Some((index, Ok(update))) => {
                 self.apply_update(index, update, progress);
@@ -155,12 +183,20 @@ impl Follower {
     fn print_item(&mut self, item: LogItem, progress: &Progress) {
         match item {
             LogItem::Line { pod, container, text } => {
-                let prefix = if self.prefix { format!("[{pod}/{container}] ") } else { String::new() };
+                let prefix =
+                    if self.prefix { format!("[{pod}/{container}] ") } else { String::new() };
                 // Do not split long lines in piped output, which may be parsed as a document.
-                let is_partial = text.len() == MAX_LOG_LINE_BYTES && !self.prefix && !progress.stdout_is_terminal();
+                let is_partial = text.len() == MAX_LOG_LINE_BYTES
+                    && !self.prefix
+                    && !progress.stdout_is_terminal();
                 let end: &[u8] = if is_partial { b"" } else { b"\n" };
                 let source = (pod, container);
-                let line_break: &[u8] = if self.partial_line_owner.take().is_some_and(|owner| owner != source) { b"\n" } else { b"" };
+                let line_break: &[u8] =
+                    if self.partial_line_owner.take().is_some_and(|owner| owner != source) {
+                        b"\n"
+                    } else {
+                        b""
+                    };
                 self.partial_line_owner = is_partial.then_some(source);
                 progress.output([line_break, prefix.as_bytes(), &text, end].concat());
             }
@@ -189,7 +225,8 @@ impl Follower {
     fn apply_update(&mut self, index: usize, update: Update, progress: &mut Progress) {
         match update {
             Update::Job(change) => {
-                let is_same_job = |job: &Value| job["metadata"]["uid"] == *self.jobs[index].created.uid;
+                let is_same_job =
+                    |job: &Value| job["metadata"]["uid"] == *self.jobs[index].created.uid;
                 let (current, is_deleted) = match change {
                     Change::Listed(items) => {
                         let found = items.into_iter().find(is_same_job);
@@ -208,13 +245,23 @@ impl Follower {
                 }
                 self.show_state(index, progress);
             }
-            Update::FailedCreate(Change::Listed(events)) => events.iter().for_each(|event| self.report_failed_create(index, event, progress)),
-            Update::FailedCreate(Change::Changed(event)) => self.report_failed_create(index, &event, progress),
-            Update::Warning(Change::Listed(events)) => events.iter().for_each(|event| self.report_warning(event, progress)),
+            Update::FailedCreate(Change::Listed(events)) => {
+                events.iter().for_each(|event| self.report_failed_create(index, event, progress))
+            }
+            Update::FailedCreate(Change::Changed(event)) => {
+                self.report_failed_create(index, &event, progress)
+            }
+            Update::Warning(Change::Listed(events)) => {
+                events.iter().for_each(|event| self.report_warning(event, progress))
+            }
             Update::Warning(Change::Changed(event)) => self.report_warning(&event, progress),
             Update::FailedCreate(Change::Deleted(_)) | Update::Warning(Change::Deleted(_)) => {}
-            Update::Pod(Change::Listed(pods)) => pods.iter().for_each(|pod| self.observe_pod(index, pod, progress)),
-            Update::Pod(Change::Changed(pod) | Change::Deleted(pod)) => self.observe_pod(index, &pod, progress),
+            Update::Pod(Change::Listed(pods)) => {
+                pods.iter().for_each(|pod| self.observe_pod(index, pod, progress))
+            }
+            Update::Pod(Change::Changed(pod) | Change::Deleted(pod)) => {
+                self.observe_pod(index, &pod, progress)
+            }
         }
     }
 
@@ -235,7 +282,10 @@ impl Follower {
     fn report_failed_create(&mut self, index: usize, event: &Value, progress: &Progress) {
         let (job, message) = (&self.jobs[index], event["message"].as_str().unwrap_or_default());
         if self.reported.insert((job.created.uid.clone(), message.to_owned())) {
-            progress.note(&format!("{} cannot create a Pod yet: {message}", job.created.object.qualified_name()));
+            progress.note(&format!(
+                "{} cannot create a Pod yet: {message}",
+                job.created.object.qualified_name()
+            ));
         }
     }
 
@@ -244,9 +294,13 @@ impl Follower {
     fn report_warning(&mut self, event: &Value, progress: &Progress) {
         let pod = &event["involvedObject"];
         let [uid, name, reason, message] =
-            [&pod["uid"], &pod["name"], &event["reason"], &event["message"]].map(|text| text.as_str().unwrap_or_default());
+            [&pod["uid"], &pod["name"], &event["reason"], &event["message"]]
+                .map(|text| text.as_str().unwrap_or_default());
         let blocks_startup = matches!(reason, "FailedMount" | "FailedCreatePodSandBox");
-        if blocks_startup && self.pods.contains(uid) && self.reported.insert((uid.to_owned(), reason.to_owned())) {
+        if blocks_startup
+            && self.pods.contains(uid)
+            && self.reported.insert((uid.to_owned(), reason.to_owned()))
+        {
             progress.note(&format!("pod/{name} cannot start yet: {message}"));
         }
     }
@@ -267,14 +321,22 @@ impl Follower {
                 progress.note(&message);
             }
             // Print the hint once per Job, not once per Pod.
-            if is_image && self.reported.insert((self.jobs[index].created.uid.clone(), "image".to_owned())) {
+            if is_image
+                && self.reported.insert((self.jobs[index].created.uid.clone(), "image".to_owned()))
+            {
                 progress.note(IMAGE_HINT);
             }
         }
         for container in containers(pod) {
             if let Some((exit_code, reason)) = container.failed {
                 let key = (uid.clone(), container.name.clone());
-                let run = FailedRun { job: index, pod: name.clone(), container: container.name, exit_code, reason };
+                let run = FailedRun {
+                    job: index,
+                    pod: name.clone(),
+                    container: container.name,
+                    exit_code,
+                    reason,
+                };
                 if self.failed.insert(key.clone(), run).is_none() {
                     self.latest_failed = Some(key);
                 }
@@ -304,7 +366,11 @@ impl Follower {
             match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
                 Ok(item) => self.print_item(item, progress),
                 Err(_) => {
-                    progress.note(&format!("timed out after {}s waiting for the remaining logs; the output may be incomplete", LOG_DRAIN_TIMEOUT.as_secs()));
+                    progress.note(&format!(
+                        "timed out after {}s waiting for the remaining logs; \
+                         the output may be incomplete",
+                        LOG_DRAIN_TIMEOUT.as_secs()
+                    ));
                     break;
                 }
             }
@@ -323,7 +389,9 @@ impl Follower {
                     let seconds = self.started.elapsed().as_secs();
                     progress.note(&format!(
                         "{title} complete after {}",
-                        piecework_api::duration::format_human(i64::try_from(seconds).unwrap_or(i64::MAX))
+                        piecework_api::duration::format_human(
+                            i64::try_from(seconds).unwrap_or(i64::MAX)
+                        )
                     ));
                 }
                 Some(Outcome::Failed(reason, message)) => {
@@ -341,11 +409,22 @@ impl Follower {
     }
 
     fn report_pod(&self, index: usize, progress: &Progress) {
-        let latest = self.latest_failed.as_ref().and_then(|key| self.failed.get(key)).filter(|run| run.job == index);
-        let Some(run) = latest.or_else(|| self.failed.values().rfind(|run| run.job == index)) else { return };
-        let reason = if run.reason.is_empty() { String::new() } else { format!(" ({})", run.reason) };
+        let latest = self
+            .latest_failed
+            .as_ref()
+            .and_then(|key| self.failed.get(key))
+            .filter(|run| run.job == index);
+        let Some(run) = latest.or_else(|| self.failed.values().rfind(|run| run.job == index))
+        else {
+            return;
+        };
+        let reason =
+            if run.reason.is_empty() { String::new() } else { format!(" ({})", run.reason) };
         let lines: Vec<&[u8]> = self.logs.last_lines(&run.pod, &run.container).collect();
-        let heading = format!("pod/{}, container {}: exit code {}{reason}", run.pod, run.container, run.exit_code);
+        let heading = format!(
+            "pod/{}, container {}: exit code {}{reason}",
+            run.pod, run.container, run.exit_code
+        );
         if lines.is_empty() && run.reason.contains(": ") {
             return progress.note(&heading);
         }

@@ -3,26 +3,32 @@
 //! The first interrupt deletes the Jobs and waits for their Pods to terminate. A second one
 //! force-deletes the Pods. Both waits have a timeout.
 
-use super::{
-    INTERRUPTED,
-    follow::Follower,
-    progress::Progress,
-    submit::{CreatedJob, delete},
-};
-use crate::Context;
-use crate::commands::delete::wait_for_deletion;
-use crate::error::Failure;
-use crate::limits::{CLEANUP_TIMEOUT, MAX_CONCURRENT_DELETES, INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT};
-use crate::watcher::{Change, follow, list};
-use futures::{Stream, StreamExt, future::join};
-use serde_json::json;
 use std::{
     collections::BTreeSet,
     convert::Infallible,
     future::pending,
     pin::{Pin, pin},
 };
+
+use futures::{Stream, StreamExt, future::join};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
+
+use super::{
+    INTERRUPTED,
+    follow::Follower,
+    progress::Progress,
+    submit::{CreatedJob, delete},
+};
+use crate::{
+    Context,
+    commands::delete::wait_for_deletion,
+    error::Failure,
+    limits::{
+        CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT, MAX_CONCURRENT_DELETES,
+    },
+    watcher::{Change, follow, list},
+};
 
 /// Deletes `jobs`, printing logs while their Pods terminate, and returns [`INTERRUPTED`].
 pub async fn stop(
@@ -33,13 +39,23 @@ pub async fn stop(
     progress: &mut Progress,
 ) -> u8 {
     if !jobs.is_empty() {
-        let grace_period = jobs.iter().filter_map(|job| job.job["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_i64()).max();
+        let grace_period = jobs
+            .iter()
+            .filter_map(|job| {
+                job.job["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_i64()
+            })
+            .max();
         let grace_period = grace_period.unwrap_or_default();
-        progress.set_status(format!("interrupted: deleting the Job; waiting up to {grace_period}s for its Pods to exit (press Ctrl-C again to force)"));
+        progress.set_status(format!(
+            "interrupted: deleting the Job; \
+             waiting up to {grace_period}s for its Pods to exit (press Ctrl-C again to force)"
+        ));
         // Bound the wait, in case of a third-party finalizer or an unresponsive server.
         let force_stop = async {
             interrupts.next().await;
-            let _ = timeout(CLEANUP_TIMEOUT, join(force_delete_pods(context, jobs), pending::<()>())).await;
+            let _ =
+                timeout(CLEANUP_TIMEOUT, join(force_delete_pods(context, jobs), pending::<()>()))
+                    .await;
         };
         let removal = async {
             tokio::select! {
@@ -55,7 +71,9 @@ pub async fn stop(
             never = keep_printing(follower.as_mut(), progress) => match never {},
         };
         if let Some(follower) = &mut follower
-            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, print_remaining(follower, progress)).await.is_err()
+            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, print_remaining(follower, progress))
+                .await
+                .is_err()
         {
             progress.note("not all logs were printed");
         }
@@ -104,10 +122,22 @@ async fn force_delete_pods(context: &Context, jobs: &[CreatedJob]) {
     for job in jobs {
         let Ok((pods, _)) = list(&context.server, &job.pods_path).await else { continue };
         let force_delete = async |pod: &serde_json::Value| {
-            let path = format!("/api/v1/namespaces/{}/pods/{}", job.object.namespace, pod["metadata"]["name"].as_str().unwrap_or_default());
-            let _ = context.server.delete(&path, &json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0})).await;
+            let path = format!(
+                "/api/v1/namespaces/{}/pods/{}",
+                job.object.namespace,
+                pod["metadata"]["name"].as_str().unwrap_or_default()
+            );
+            let _ = context
+                .server
+                .delete(
+                    &path,
+                    &json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0}),
+                )
+                .await;
         };
-        futures::stream::iter(pods.iter().filter(|pod| job.owns(pod))).for_each_concurrent(MAX_CONCURRENT_DELETES, force_delete).await;
+        futures::stream::iter(pods.iter().filter(|pod| job.owns(pod)))
+            .for_each_concurrent(MAX_CONCURRENT_DELETES, force_delete)
+            .await;
     }
 }
 
@@ -115,9 +145,13 @@ async fn wait_for_pod_deletion(context: &Context, job: &CreatedJob) -> Result<()
     let mut changes = pin!(follow(&context.server, &job.pods_path));
     let mut remaining: BTreeSet<String> = BTreeSet::new();
     while let Some(change) = changes.next().await {
-        let uid = |pod: &serde_json::Value| pod["metadata"]["uid"].as_str().unwrap_or_default().to_string();
+        let uid = |pod: &serde_json::Value| {
+            pod["metadata"]["uid"].as_str().unwrap_or_default().to_string()
+        };
         match change? {
-            Change::Listed(pods) => remaining = pods.iter().filter(|pod| job.owns(pod)).map(uid).collect(),
+            Change::Listed(pods) => {
+                remaining = pods.iter().filter(|pod| job.owns(pod)).map(uid).collect()
+            }
             Change::Changed(pod) if job.owns(&pod) => {
                 remaining.insert(uid(&pod));
             }

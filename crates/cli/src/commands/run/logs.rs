@@ -2,23 +2,28 @@
 //!
 //! Each attempt is streamed once. The last lines of each container are kept for the failure report.
 
-use super::outcome::containers;
-use crate::client::{Server, with_query};
-use crate::commands::logs::{Lines, log_path};
-use crate::error::Failure;
-use crate::limits::{
-    FAILED_POD_LINES, LOG_ATTEMPTS, LOG_QUEUE_LINES, LOG_RETRY_DELAY, MAX_LOG_STREAMS, RECONNECT_ATTEMPTS, RECONNECT_DELAY,
-};
-use crate::options::LogsOptions;
-use piecework_api::pod::LOG_GAP;
-use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
+
+use piecework_api::pod::LOG_GAP;
+use serde_json::Value;
 use tokio::{
     sync::{Semaphore, mpsc},
     task::JoinSet,
+};
+
+use super::outcome::containers;
+use crate::{
+    client::{Server, with_query},
+    commands::logs::{Lines, log_path},
+    error::Failure,
+    limits::{
+        FAILED_POD_LINES, LOG_ATTEMPTS, LOG_QUEUE_LINES, LOG_RETRY_DELAY, MAX_LOG_STREAMS,
+        RECONNECT_ATTEMPTS, RECONNECT_DELAY,
+    },
+    options::LogsOptions,
 };
 
 /// A message from a log reader task.
@@ -72,10 +77,24 @@ impl Logs {
         for container in containers(pod) {
             if container.has_previous && container.attempt > 0 {
                 // The previous attempt may have exited before it was observed running.
-                self.spawn_reader(&uid, &namespace, &name, &container.name, container.attempt - 1, true);
+                self.spawn_reader(
+                    &uid,
+                    &namespace,
+                    &name,
+                    &container.name,
+                    container.attempt - 1,
+                    true,
+                );
             }
             if container.started {
-                self.spawn_reader(&uid, &namespace, &name, &container.name, container.attempt, false);
+                self.spawn_reader(
+                    &uid,
+                    &namespace,
+                    &name,
+                    &container.name,
+                    container.attempt,
+                    false,
+                );
             }
             if container.never_failed {
                 let key = (name.clone(), container.name);
@@ -85,7 +104,15 @@ impl Logs {
         }
     }
 
-    fn spawn_reader(&mut self, uid: &str, namespace: &str, pod: &str, container: &str, attempt: i64, previous: bool) {
+    fn spawn_reader(
+        &mut self,
+        uid: &str,
+        namespace: &str,
+        pod: &str,
+        container: &str,
+        attempt: i64,
+        previous: bool,
+    ) {
         if !self.opened.insert((uid.to_string(), container.to_string(), attempt)) {
             return;
         }
@@ -93,13 +120,21 @@ impl Logs {
         let options = LogsOptions { follow: !previous, previous, ..LogsOptions::default() };
         // Request a specific attempt, because the first restart is immediate and can race with this
         // request.
-        let path = with_query(&log_path(namespace, pod, container, &options), &[("attempt", &attempt.to_string()), ("whole", "true")]);
-        let (server, sender, permits) = (self.server.clone(), self.sender.clone(), self.permits.clone());
+        let path = with_query(
+            &log_path(namespace, pod, container, &options),
+            &[("attempt", &attempt.to_string()), ("whole", "true")],
+        );
+        let (server, sender, permits) =
+            (self.server.clone(), self.sender.clone(), self.permits.clone());
         let (pod, container) = (pod.to_string(), container.to_string());
         self.readers.spawn(async move {
             let _permit = permits.acquire_owned().await;
             if let Err(failure) = read(&server, &path, &pod, &container, &sender).await {
-                let _ = sender.send(LogItem::Incomplete(format!("failed to read the log of pod/{pod}, container {container}: {failure}"))).await;
+                let _ = sender
+                    .send(LogItem::Incomplete(format!(
+                        "failed to read the log of pod/{pod}, container {container}: {failure}"
+                    )))
+                    .await;
             }
             let _ = sender.send(LogItem::Ended).await;
         });
@@ -114,7 +149,9 @@ impl Logs {
                 self.running = self.running.saturating_sub(1);
                 while self.readers.try_join_next().is_some() {}
             }
-            LogItem::Line { pod, container, text } if !self.never_failed.contains(&(pod.clone(), container.clone())) => {
+            LogItem::Line { pod, container, text }
+                if !self.never_failed.contains(&(pod.clone(), container.clone())) =>
+            {
                 let lines = self.last_lines.entry((pod.clone(), container.clone())).or_default();
                 if lines.len() == FAILED_POD_LINES {
                     lines.pop_front();
@@ -133,12 +170,22 @@ impl Logs {
 
     /// Returns the last lines that a container printed.
     pub fn last_lines(&self, pod: &str, container: &str) -> impl Iterator<Item = &[u8]> {
-        self.last_lines.get(&(pod.to_string(), container.to_string())).into_iter().flatten().map(Vec::as_slice)
+        self.last_lines
+            .get(&(pod.to_string(), container.to_string()))
+            .into_iter()
+            .flatten()
+            .map(Vec::as_slice)
     }
 }
 
 /// Reads a log to its end, reconnecting on errors and skipping lines that were already sent.
-async fn read(server: &Server, path: &str, pod: &str, container: &str, sender: &mpsc::Sender<LogItem>) -> Result<(), Failure> {
+async fn read(
+    server: &Server,
+    path: &str,
+    pod: &str,
+    container: &str,
+    sender: &mpsc::Sender<LogItem>,
+) -> Result<(), Failure> {
     let mut sent = 0u64;
     let mut attempt = 1;
     loop {
@@ -150,7 +197,11 @@ async fn read(server: &Server, path: &str, pod: &str, container: &str, sender: &
         // Progress resets the attempt counter.
         attempt = if sent > sent_before { 1 } else { attempt + 1 };
         // Wait as long for a restarting server as the watches do.
-        let (attempts, pause) = if failure.is_retryable() { (RECONNECT_ATTEMPTS, RECONNECT_DELAY) } else { (LOG_ATTEMPTS, LOG_RETRY_DELAY) };
+        let (attempts, pause) = if failure.is_retryable() {
+            (RECONNECT_ATTEMPTS, RECONNECT_DELAY)
+        } else {
+            (LOG_ATTEMPTS, LOG_RETRY_DELAY)
+        };
         if failure.is_not_found() || attempt > attempts {
             return Err(failure);
         }
@@ -173,7 +224,10 @@ async fn read_once(
             // After a gap, line numbers no longer identify the lines that were sent.
             let problem = if line_number < *sent { "missing or repeated" } else { "missing" };
             *sent = line_number;
-            let note = format!("lines of pod/{pod}, container {container}, are {problem}: its log was rotated before they were read");
+            let note = format!(
+                "lines of pod/{pod}, container {container}, are {problem}: its log was rotated \
+                 before they were read"
+            );
             let _ = sender.send(LogItem::Incomplete(note)).await;
             continue;
         }

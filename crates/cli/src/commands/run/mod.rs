@@ -12,12 +12,12 @@ mod progress;
 mod submit;
 mod ttl;
 
-use crate::Context;
-use crate::error::Failure;
-use crate::limits::INTERRUPTED_OUTPUT_TIMEOUT;
+use std::pin::{Pin, pin};
+
 use futures::{Stream, StreamExt, stream};
 use progress::Progress;
-use std::pin::{Pin, pin};
+
+use crate::{Context, error::Failure, limits::INTERRUPTED_OUTPUT_TIMEOUT};
 
 /// All Jobs completed.
 pub const COMPLETE: u8 = 0;
@@ -58,10 +58,16 @@ fn run_boxed(
 }
 
 /// Like [`run`], with an explicit context.
-pub(crate) async fn run_with_context(context: &Context, request: Request, interrupts: impl Stream<Item = ()>) -> u8 {
+pub(crate) async fn run_with_context(
+    context: &Context,
+    request: Request,
+    interrupts: impl Stream<Item = ()>,
+) -> u8 {
     // The end of the stream must not count as an interrupt.
     let mut interrupts = pin!(interrupts.chain(stream::pending()));
-    let Ok(mut progress) = Progress::start(&context.terminal).inspect_err(|failure| context.terminal.error(&failure.to_string())) else {
+    let Ok(mut progress) = Progress::start(&context.terminal)
+        .inspect_err(|failure| context.terminal.error(&failure.to_string()))
+    else {
         return FAILED;
     };
     let code = submit_and_follow(context, &request, interrupts.as_mut(), &mut progress).await;
@@ -75,9 +81,15 @@ pub(crate) async fn run_with_context(context: &Context, request: Request, interr
     }
 }
 
-async fn submit_and_follow(context: &Context, request: &Request, mut interrupts: Pin<&mut impl Stream<Item = ()>>, progress: &mut Progress) -> u8 {
+async fn submit_and_follow(
+    context: &Context,
+    request: &Request,
+    mut interrupts: Pin<&mut impl Stream<Item = ()>>,
+    progress: &mut Progress,
+) -> u8 {
     let mut jobs = Vec::new();
-    match submit::submit(context, request, &mut jobs, progress, interrupts.next()).await.transpose() {
+    match submit::submit(context, request, &mut jobs, progress, interrupts.next()).await.transpose()
+    {
         None => return interrupt::stop(context, &jobs, None, interrupts, progress).await,
         Some(Ok(())) => {}
         Some(Err(error)) => {
@@ -107,7 +119,9 @@ async fn submit_and_follow(context: &Context, request: &Request, mut interrupts:
                     progress.note("interrupted before all logs were printed");
                     INTERRUPTED
                 }
-                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => report_failure(progress, &failure),
+                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => {
+                    report_failure(progress, &failure)
+                }
                 Some(_) => follower.report(progress),
             }
         }

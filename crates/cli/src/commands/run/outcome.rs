@@ -15,13 +15,15 @@ pub enum Outcome {
 /// Returns the Job's outcome, or `None` if it has not finished.
 pub fn outcome(job: &Value) -> Option<Outcome> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    job["status"]["conditions"].as_array()?.iter().filter(|c| c["status"] == "True").find_map(|condition| {
-        match condition["type"].as_str()? {
+    job["status"]["conditions"].as_array()?.iter().filter(|c| c["status"] == "True").find_map(
+        |condition| match condition["type"].as_str()? {
             "Complete" => Some(Outcome::Complete),
-            "Failed" => Some(Outcome::Failed(text(&condition["reason"]), text(&condition["message"]))),
+            "Failed" => {
+                Some(Outcome::Failed(text(&condition["reason"]), text(&condition["message"])))
+            }
             _ => None,
-        }
-    })
+        },
+    )
 }
 
 /// Formats the Job's counters, such as `1 active, 0/1 succeeded, 0 failed`.
@@ -62,20 +64,31 @@ pub struct ContainerView {
 /// Summarizes the Pod's container statuses, init containers first.
 pub fn containers(pod: &Value) -> Vec<ContainerView> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let lists = ["initContainerStatuses", "containerStatuses"].into_iter().filter_map(|field| pod["status"][field].as_array());
+    let lists = ["initContainerStatuses", "containerStatuses"]
+        .into_iter()
+        .filter_map(|field| pod["status"][field].as_array());
     lists
         .flatten()
         .map(|status| {
             let (state, last) = (&status["state"], &status["lastState"]["terminated"]);
-            let terminated = if state["terminated"].is_object() { &state["terminated"] } else { last };
+            let terminated =
+                if state["terminated"].is_object() { &state["terminated"] } else { last };
             let cause = [&terminated["reason"], &terminated["message"]].map(text);
-            let cause = cause.iter().map(|part| part.trim()).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ");
-            let failed = terminated["exitCode"].as_i64().filter(|code| *code != 0).map(|code| (code, cause));
+            let cause = cause
+                .iter()
+                .map(|part| part.trim())
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<_>>()
+                .join(": ");
+            let failed =
+                terminated["exitCode"].as_i64().filter(|code| *code != 0).map(|code| (code, cause));
             let waiting = &state["waiting"];
             let attempt = status["restartCount"].as_i64().unwrap_or(0);
             // `restartCount` increases when the next attempt starts. An attempt that is waiting for
             // its hook is already counted and has a new container ID.
-            let between_runs = waiting.is_object() && last.is_object() && last["containerID"] == status["containerID"];
+            let between_runs = waiting.is_object()
+                && last.is_object()
+                && last["containerID"] == status["containerID"];
             ContainerView {
                 name: text(&status["name"]),
                 attempt: attempt + i64::from(between_runs),
@@ -112,24 +125,39 @@ pub fn startup_problems(pod: &Value) -> Vec<(String, String)> {
     let mut problems = Vec::new();
     for container in containers(pod) {
         // Report this immediately: there is no log, and the Job may retry for minutes.
-        if let Some((_, cause)) = container.failed.as_ref().filter(|(_, cause)| cause.starts_with("StartError")) {
-            problems
-                .push((format!("{}/StartError", container.name), format!("pod/{name}: container {} did not start: {cause}", container.name)));
+        if let Some((_, cause)) =
+            container.failed.as_ref().filter(|(_, cause)| cause.starts_with("StartError"))
+        {
+            problems.push((
+                format!("{}/StartError", container.name),
+                format!("pod/{name}: container {} did not start: {cause}", container.name),
+            ));
         }
-        if let Some((reason, message)) = container.waiting.filter(|(reason, _)| BLOCKING_REASONS.contains(&reason.as_str())) {
+        if let Some((reason, message)) =
+            container.waiting.filter(|(reason, _)| BLOCKING_REASONS.contains(&reason.as_str()))
+        {
             // Treat a pull failure and its backoff as one problem.
             let kind = if reason.contains("Image") { "image" } else { reason.as_str() };
             let colon = if message.is_empty() { "" } else { ": " };
             problems.push((
                 format!("{}/{kind}", container.name),
-                format!("pod/{name}: container {} cannot start yet: {reason}{colon}{message}", container.name),
+                format!(
+                    "pod/{name}: container {} cannot start yet: {reason}{colon}{message}",
+                    container.name
+                ),
             ));
         }
     }
     for condition in pod["status"]["conditions"].as_array().into_iter().flatten() {
-        if condition["type"] == "PodScheduled" && condition["status"] == "False" && condition["reason"] == "Unschedulable" {
+        if condition["type"] == "PodScheduled"
+            && condition["status"] == "False"
+            && condition["reason"] == "Unschedulable"
+        {
             let message = condition["message"].as_str().unwrap_or("no node has enough capacity");
-            problems.push(("unschedulable".into(), format!("pod/{name} cannot be scheduled yet: {message}")));
+            problems.push((
+                "unschedulable".into(),
+                format!("pod/{name} cannot be scheduled yet: {message}"),
+            ));
         }
     }
     problems
@@ -137,13 +165,19 @@ pub fn startup_problems(pod: &Value) -> Vec<(String, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn derives_outcome_from_conditions() {
-        let with_condition =
-            |kind: &str, status: &str| json!({"status": {"conditions": [{"type": kind, "status": status, "reason": "R", "message": "m"}]}});
+        let with_condition = |kind: &str, status: &str| {
+            json!({
+                "status": {
+                    "conditions": [{"type": kind, "status": status, "reason": "R", "message": "m"}],
+                },
+            })
+        };
         for (job, expected) in [
             (with_condition("Complete", "True"), Some(Outcome::Complete)),
             (with_condition("Failed", "True"), Some(Outcome::Failed("R".into(), "m".into()))),
@@ -160,8 +194,14 @@ mod tests {
     #[test]
     fn formats_summary() {
         for (job, expected) in [
-            (json!({"spec": {"completions": 3}, "status": {"active": 2, "succeeded": 1}}), "2 active, 1/3 succeeded, 0 failed"),
-            (json!({"spec": {"suspend": true}, "status": {"failed": 1}}), "suspended, 0 active, 0 succeeded, 1 failed"),
+            (
+                json!({"spec": {"completions": 3}, "status": {"active": 2, "succeeded": 1}}),
+                "2 active, 1/3 succeeded, 0 failed",
+            ),
+            (
+                json!({"spec": {"suspend": true}, "status": {"failed": 1}}),
+                "suspended, 0 active, 0 succeeded, 1 failed",
+            ),
         ] {
             assert_eq!(summary(&job), expected);
         }
@@ -169,7 +209,19 @@ mod tests {
 
     #[test]
     fn summarizes_container_statuses() {
-        let pod = |state: Value, last: Value, restarts: i64| json!({"metadata": {"name": "p"}, "status": {"containerStatuses": [{"name": "c", "restartCount": restarts, "state": state, "lastState": last}]}});
+        let pod = |state: Value, last: Value, restarts: i64| {
+            json!({
+                "metadata": {"name": "p"},
+                "status": {
+                    "containerStatuses": [{
+                        "name": "c",
+                        "restartCount": restarts,
+                        "state": state,
+                        "lastState": last,
+                    }],
+                },
+            })
+        };
         let none = json!({});
         let terminated = |code: i64| json!({"terminated": {"exitCode": code, "reason": "Error"}});
         for (name, object, attempt, started, previous, failed) in [
@@ -177,8 +229,22 @@ mod tests {
             ("succeeded", pod(terminated(0), none.clone(), 0), 0, true, false, None),
             ("failed", pod(terminated(3), none.clone(), 0), 0, true, false, Some(3)),
             ("restarted", pod(json!({"running": {}}), terminated(2), 1), 1, true, true, Some(2)),
-            ("waits to restart", pod(json!({"waiting": {"reason": "CrashLoopBackOff"}}), terminated(2), 0), 1, false, true, Some(2)),
-            ("creating", pod(json!({"waiting": {"reason": "ContainerCreating"}}), none, 0), 0, false, false, None),
+            (
+                "waits to restart",
+                pod(json!({"waiting": {"reason": "CrashLoopBackOff"}}), terminated(2), 0),
+                1,
+                false,
+                true,
+                Some(2),
+            ),
+            (
+                "creating",
+                pod(json!({"waiting": {"reason": "ContainerCreating"}}), none, 0),
+                0,
+                false,
+                false,
+                None,
+            ),
         ] {
             let view = &containers(&object)[0];
             assert_eq!(
@@ -192,18 +258,47 @@ mod tests {
 
     #[test]
     fn reports_start_error_immediately() {
-        let terminated = json!({"terminated": {"exitCode": 128, "reason": "StartError", "message": "no such file"}});
-        let pod = json!({"metadata": {"name": "p"}, "status": {"containerStatuses": [{"name": "c", "state": terminated}]}});
-        assert_eq!(startup_problems(&pod)[0].1, "pod/p: container c did not start: StartError: no such file");
+        let terminated = json!({
+            "terminated": {"exitCode": 128, "reason": "StartError", "message": "no such file"},
+        });
+        let pod = json!({
+            "metadata": {"name": "p"},
+            "status": {"containerStatuses": [{"name": "c", "state": terminated}]},
+        });
+        assert_eq!(
+            startup_problems(&pod)[0].1,
+            "pod/p: container c did not start: StartError: no such file"
+        );
     }
 
     #[test]
     fn image_pull_errors_share_one_key() {
-        let pod = |reason: &str| json!({"metadata": {"name": "p"}, "status": {"containerStatuses": [{"name": "c", "state": {"waiting": {"reason": reason, "message": "no"}}}]}});
-        let (first, second) = (startup_problems(&pod("ErrImagePull")), startup_problems(&pod("ImagePullBackOff")));
+        let pod = |reason: &str| {
+            json!({
+                "metadata": {"name": "p"},
+                "status": {
+                    "containerStatuses": [{
+                        "name": "c",
+                        "state": {"waiting": {"reason": reason, "message": "no"}},
+                    }],
+                },
+            })
+        };
+        let (first, second) =
+            (startup_problems(&pod("ErrImagePull")), startup_problems(&pod("ImagePullBackOff")));
         assert_eq!(first[0].0, second[0].0);
         assert_eq!(first[0].1, "pod/p: container c cannot start yet: ErrImagePull: no");
-        let pending = json!({"metadata": {"name": "p"}, "status": {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1"}]}});
+        let pending = json!({
+            "metadata": {"name": "p"},
+            "status": {
+                "conditions": [{
+                    "type": "PodScheduled",
+                    "status": "False",
+                    "reason": "Unschedulable",
+                    "message": "0/1",
+                }],
+            },
+        });
         assert_eq!(startup_problems(&pending)[0].1, "pod/p cannot be scheduled yet: 0/1");
     }
 }

@@ -8,8 +8,7 @@ use std::{io, time::Duration};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::sync::{mpsc, watch};
 
-use crate::error::Failure;
-use crate::terminal::Terminal;
+use crate::{error::Failure, terminal::Terminal};
 
 /// The spinner's redraw interval.
 const TICK: Duration = Duration::from_millis(120);
@@ -60,7 +59,12 @@ impl Printer {
     /// Fails if the thread cannot be spawned.
     pub fn start(terminal: Terminal) -> io::Result<Self> {
         let ((queue, messages), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
-        let writer = Writer { bar: terminal.interactive.then(new_spinner), terminal, backlog: backlog.clone(), has_failed: false };
+        let writer = Writer {
+            bar: terminal.interactive.then(new_spinner),
+            terminal,
+            backlog: backlog.clone(),
+            has_failed: false,
+        };
         std::thread::Builder::new().name("printer".into()).spawn(move || writer.run(messages))?;
         Ok(Printer { queue, backlog })
     }
@@ -129,7 +133,9 @@ impl Writer {
             let bytes: usize = messages.iter().map(Message::bytes).sum();
             // Coalesce consecutive output into one write.
             messages.dedup_by(|next, previous| {
-                let (Message::Output(previous), Message::Output(next)) = (previous, next) else { return false };
+                let (Message::Output(previous), Message::Output(next)) = (previous, next) else {
+                    return false;
+                };
                 previous.append(next);
                 true
             });
@@ -151,7 +157,9 @@ impl Writer {
                 }
             },
             (Message::State(text), Some(bar)) => bar.set_message(text),
-            (Message::State(text) | Message::Note(text), _) => self.above_bar(|| self.terminal.error(&text)),
+            (Message::State(text) | Message::Note(text), _) => {
+                self.above_bar(|| self.terminal.error(&text))
+            }
             (Message::Finish, _) => self.bar.take().iter().for_each(ProgressBar::finish_and_clear),
         }
     }

@@ -1,9 +1,7 @@
 //! Progress reporting for a run: a spinner on a terminal, plain stderr lines otherwise.
 
 use super::printer::{Message, Printer};
-use crate::error::Failure;
-use crate::limits::MAX_BUFFERED_OUTPUT_BYTES;
-use crate::terminal::Terminal;
+use crate::{error::Failure, limits::MAX_BUFFERED_OUTPUT_BYTES, terminal::Terminal};
 
 /// Prints progress and logs without blocking. Call [`Self::wait_for_capacity`] before writing bulk
 /// output.
@@ -20,8 +18,14 @@ impl Progress {
     ///
     /// Fails if the printer thread cannot be spawned.
     pub fn start(terminal: &Terminal) -> Result<Self, Failure> {
-        let printer = Printer::start(terminal.clone()).map_err(|error| Failure::usage(format!("failed to spawn the output thread: {error}")))?;
-        Ok(Self { printer, stdout_is_terminal: terminal.stdout_is_terminal, last_status: String::new() })
+        let printer = Printer::start(terminal.clone()).map_err(|error| {
+            Failure::usage(format!("failed to spawn the output thread: {error}"))
+        })?;
+        Ok(Self {
+            printer,
+            stdout_is_terminal: terminal.stdout_is_terminal,
+            last_status: String::new(),
+        })
     }
 
     /// Shows a status line if it differs from the previous one.
@@ -80,8 +84,9 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io;
+
+    use super::*;
 
     /// Fails every write with the given errno.
     struct FailingWriter(i32);
@@ -100,7 +105,9 @@ mod tests {
     async fn ignores_only_closed_terminal_errors() {
         const EIO: i32 = 5;
         const ENOSPC: i32 = 28;
-        for (stdout_is_terminal, error, is_ignored) in [(true, EIO, true), (false, EIO, false), (true, ENOSPC, false)] {
+        for (stdout_is_terminal, error, is_ignored) in
+            [(true, EIO, true), (false, EIO, false), (true, ENOSPC, false)]
+        {
             let mut terminal = Terminal::new(FailingWriter(error), io::sink());
             terminal.stdout_is_terminal = stdout_is_terminal;
             let progress = Progress::start(&terminal).expect("printer thread starts");

@@ -2,20 +2,26 @@
 //!
 //! Jobs are always newly created, so an existing Job with the same name is an error.
 
-use super::progress::Progress;
-use super::{FAILED, REJECTED, Request, ttl};
-use crate::client::with_query;
-use crate::commands::apply::{apply_one, remove_resource_version};
-use crate::commands::logs::format_selector;
-use crate::commands::select::SelectedObject;
-use crate::discovery::{Resource, Resources};
-use crate::error::Failure;
-use crate::limits::{CLEANUP_TIMEOUT, INTERRUPTED_CREATION_TIMEOUT};
-use crate::options::Scope;
-use crate::{Context, manifest};
-use serde_json::{Value, json};
 use std::{collections::BTreeSet, pin::pin};
+
+use serde_json::{Value, json};
 use tokio::sync::oneshot;
+
+use super::{FAILED, REJECTED, Request, progress::Progress, ttl};
+use crate::{
+    Context,
+    client::with_query,
+    commands::{
+        apply::{apply_one, remove_resource_version},
+        logs::format_selector,
+        select::SelectedObject,
+    },
+    discovery::{Resource, Resources},
+    error::Failure,
+    limits::{CLEANUP_TIMEOUT, INTERRUPTED_CREATION_TIMEOUT},
+    manifest,
+    options::Scope,
+};
 
 /// A Job created by this run.
 #[derive(Debug, Clone)]
@@ -38,7 +44,11 @@ impl CreatedJob {
     /// Returns `true` if this Job owns `pod`. With `manualSelector`, unrelated Pods can have the
     /// same labels.
     pub fn owns(&self, pod: &Value) -> bool {
-        pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(|owner| owner["uid"] == *self.uid)
+        pod["metadata"]["ownerReferences"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|owner| owner["uid"] == *self.uid)
     }
 }
 
@@ -53,12 +63,17 @@ impl From<Failure> for SubmitError {
     fn from(failure: Failure) -> Self {
         let exit_code = match &failure {
             Failure::Connection(_) | Failure::ClosedPipe => FAILED,
-            Failure::Status(_) if failure.code() == 401 || failure.code() == 429 || failure.code() >= 500 => FAILED,
+            Failure::Status(_)
+                if failure.code() == 401 || failure.code() == 429 || failure.code() >= 500 =>
+            {
+                FAILED
+            }
             _ => REJECTED,
         };
         let mut message = failure.to_string();
         // A single cause is already part of the message.
-        for cause in Some(failure.causes()).filter(|causes| causes.len() > 1).into_iter().flatten() {
+        for cause in Some(failure.causes()).filter(|causes| causes.len() > 1).into_iter().flatten()
+        {
             message.push_str("\n  ");
             message.push_str(&cause);
         }
@@ -89,7 +104,8 @@ pub async fn submit(
     let pods = resources.find("pods")?.clone();
     for object in job_manifests {
         let resource = resources.find_for_object(&object)?.clone();
-        let mut creating = pin!(create(context, &resource, &pods, object, &request.namespace, jobs, progress));
+        let mut creating =
+            pin!(create(context, &resource, &pods, object, &request.namespace, jobs, progress));
         tokio::select! {
             biased;
             created = &mut creating => created?,
@@ -104,13 +120,29 @@ pub async fn submit(
 }
 
 /// Applies everything except the Jobs, and returns the Job manifests.
-async fn prepare(context: &Context, request: &Request, progress: &Progress) -> Result<(Resources, Vec<Value>), SubmitError> {
+async fn prepare(
+    context: &Context,
+    request: &Request,
+    progress: &Progress,
+) -> Result<(Resources, Vec<Value>), SubmitError> {
     let objects = read_manifest(&request.file).await?;
-    let is_job = |object: &Value| object["kind"] == "Job" && object["apiVersion"].as_str().is_some_and(|v| v.starts_with("batch/"));
+    let is_job = |object: &Value| {
+        object["kind"] == "Job"
+            && object["apiVersion"].as_str().is_some_and(|v| v.starts_with("batch/"))
+    };
     if !objects.iter().any(is_job) {
-        let kinds: BTreeSet<&str> = objects.iter().filter_map(|object| object["kind"].as_str()).collect();
-        let found = if kinds.is_empty() { String::new() } else { format!(" (found {})", Vec::from_iter(kinds).join(", ")) };
-        return Err(Failure::usage(format!("{}: the manifest contains no Job{found}; `run` requires at least one", request.file)).into());
+        let kinds: BTreeSet<&str> =
+            objects.iter().filter_map(|object| object["kind"].as_str()).collect();
+        let found = if kinds.is_empty() {
+            String::new()
+        } else {
+            format!(" (found {})", Vec::from_iter(kinds).join(", "))
+        };
+        return Err(Failure::usage(format!(
+            "{}: the manifest contains no Job{found}; `run` requires at least one",
+            request.file
+        ))
+        .into());
     }
     let resources = Resources::discover(&context.server).await?;
     if request.is_ephemeral_server {
@@ -120,9 +152,14 @@ async fn prepare(context: &Context, request: &Request, progress: &Progress) -> R
     for object in others {
         let has_namespace = object["metadata"]["namespace"].is_string();
         let scope = Scope { namespace: (!has_namespace).then(|| request.namespace.clone()) };
-        let (resource, outcome, stored) = apply_one(context, &resources, &scope, object, "Strict", "").await?;
+        let (resource, outcome, stored) =
+            apply_one(context, &resources, &scope, object, "Strict", "").await?;
         let name = stored["metadata"]["name"].as_str().unwrap_or_default();
-        progress.note(&format!("{}/{name} {}", resource.full_singular(), format!("{outcome:?}").to_lowercase()));
+        progress.note(&format!(
+            "{}/{name} {}",
+            resource.full_singular(),
+            format!("{outcome:?}").to_lowercase()
+        ));
     }
     Ok((resources, job_manifests))
 }
@@ -136,14 +173,21 @@ async fn read_manifest(file: &str) -> Result<Vec<Value>, Failure> {
     std::thread::spawn(move || {
         let _ = sender.send(manifest::read_all(&files));
     });
-    receiver.await.unwrap_or_else(|_| Err(Failure::usage(format!("failed to read manifest {file}"))))
+    receiver
+        .await
+        .unwrap_or_else(|_| Err(Failure::usage(format!("failed to read manifest {file}"))))
 }
 
 /// Creates the namespaces that the manifest uses, which an ephemeral server does not have yet.
-async fn create_namespaces(context: &Context, request: &Request, objects: &[Value]) -> Result<(), Failure> {
+async fn create_namespaces(
+    context: &Context,
+    request: &Request,
+    objects: &[Value],
+) -> Result<(), Failure> {
     let named = objects.iter().filter_map(|object| object["metadata"]["namespace"].as_str());
     for name in named.chain([request.namespace.as_str()]).collect::<BTreeSet<&str>>() {
-        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+        let namespace =
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         match context.server.post("/api/v1/namespaces", &namespace).await {
             Err(failure) if failure.code() != 409 => return Err(failure),
             _ => {}
@@ -161,11 +205,18 @@ async fn create(
     jobs: &mut Vec<CreatedJob>,
     progress: &Progress,
 ) -> Result<(), SubmitError> {
-    let namespace = job["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).unwrap_or(default_namespace).to_string();
+    let namespace = job["metadata"]["namespace"]
+        .as_str()
+        .filter(|n| !n.is_empty())
+        .unwrap_or(default_namespace)
+        .to_string();
     job["metadata"]["namespace"] = json!(namespace);
     remove_resource_version(&mut job);
     let original_ttl = ttl::extend(&mut job);
-    let path = with_query(&resource.collection_path(Some(&namespace)), &[("fieldManager", "piecework-run"), ("fieldValidation", "Strict")]);
+    let path = with_query(
+        &resource.collection_path(Some(&namespace)),
+        &[("fieldManager", "piecework-run"), ("fieldValidation", "Strict")],
+    );
     let stored = context.server.post(&path, &job).await.map_err(|failure| {
         let exists = failure.code() == 409;
         let mut error = SubmitError::from(failure);
@@ -175,16 +226,29 @@ async fn create(
         error
     })?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let object = SelectedObject { resource: resource.clone(), namespace: namespace.clone(), name: text(&stored["metadata"]["name"]) };
-    let selector = format_selector(&stored["spec"]["selector"]).unwrap_or_else(|| format!("batch.kubernetes.io/job-name={}", object.name));
+    let object = SelectedObject {
+        resource: resource.clone(),
+        namespace: namespace.clone(),
+        name: text(&stored["metadata"]["name"]),
+    };
+    let selector = format_selector(&stored["spec"]["selector"])
+        .unwrap_or_else(|| format!("batch.kubernetes.io/job-name={}", object.name));
     progress.note(&format!("{} created", object.qualified_name()));
     let uid = text(&stored["metadata"]["uid"]);
-    let events = |selector: &str| with_query(&format!("/api/v1/namespaces/{namespace}/events"), &[("fieldSelector", selector)]);
+    let events = |selector: &str| {
+        with_query(
+            &format!("/api/v1/namespaces/{namespace}/events"),
+            &[("fieldSelector", selector)],
+        )
+    };
     jobs.push(CreatedJob {
         failed_create_events_path: events(&format!("involvedObject.uid={uid},reason=FailedCreate")),
         pod_warnings_path: events("involvedObject.kind=Pod,type=Warning"),
         uid,
-        pods_path: with_query(&pods.collection_path(Some(&namespace)), &[("labelSelector", &selector)]),
+        pods_path: with_query(
+            &pods.collection_path(Some(&namespace)),
+            &[("labelSelector", &selector)],
+        ),
         object,
         job: stored,
         original_ttl,
@@ -195,7 +259,11 @@ async fn create(
 /// Deletes the Jobs of a partially submitted manifest.
 pub async fn roll_back(context: &Context, jobs: &[CreatedJob]) {
     for created in jobs {
-        let report = |reason: &str| context.terminal.error(&format!("failed to delete {}: {reason}", created.object.qualified_name()));
+        let report = |reason: &str| {
+            context
+                .terminal
+                .error(&format!("failed to delete {}: {reason}", created.object.qualified_name()))
+        };
         match tokio::time::timeout(CLEANUP_TIMEOUT, delete(context, created)).await {
             Ok(Err(failure)) if !failure.is_not_found() => report(&failure.to_string()),
             Ok(_) => {}
@@ -210,7 +278,11 @@ pub async fn roll_back(context: &Context, jobs: &[CreatedJob]) {
 ///
 /// Fails if the Job is missing or was recreated, or if the request fails.
 pub async fn delete(context: &Context, created: &CreatedJob) -> Result<(), Failure> {
-    let options =
-        json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Foreground", "preconditions": {"uid": created.uid}});
+    let options = json!({
+        "apiVersion": "v1",
+        "kind": "DeleteOptions",
+        "propagationPolicy": "Foreground",
+        "preconditions": {"uid": created.uid},
+    });
     context.server.delete(&created.object.path(), &options).await.map(drop)
 }

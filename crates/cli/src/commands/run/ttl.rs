@@ -2,12 +2,13 @@
 //!
 //! The TTL is extended instead of removed, so the Job is still cleaned up if the run is killed.
 
+use serde_json::{Value, json};
+
 use super::{Request, progress::Progress, submit::CreatedJob};
 use crate::{
     Context,
     limits::{CLEANUP_TIMEOUT, MIN_RUN_TTL_SECONDS},
 };
-use serde_json::{Value, json};
 
 const FIELD: &str = "ttlSecondsAfterFinished";
 
@@ -22,12 +23,25 @@ pub fn extend(job: &mut Value) -> Option<u64> {
 
 /// Restores the original TTLs. Does nothing on an ephemeral server, whose Jobs are discarded
 /// anyway.
-pub async fn restore(context: &Context, request: &Request, jobs: &[CreatedJob], progress: &Progress) {
+pub async fn restore(
+    context: &Context,
+    request: &Request,
+    jobs: &[CreatedJob],
+    progress: &Progress,
+) {
     for job in jobs.iter().filter(|_| !request.is_ephemeral_server) {
         let Some(original) = job.original_ttl else { continue };
-        let (path, patch) = (job.object.path(), json!({"metadata": {"uid": job.uid}, "spec": {FIELD: original}}));
-        let report = |reason: &str| progress.note(&format!("failed to restore the TTL of {}; it will be kept for {MIN_RUN_TTL_SECONDS}s: {reason}", job.object.qualified_name()));
-        match tokio::time::timeout(CLEANUP_TIMEOUT, context.server.merge_patch(&path, &patch)).await {
+        let (path, patch) =
+            (job.object.path(), json!({"metadata": {"uid": job.uid}, "spec": {FIELD: original}}));
+        let report = |reason: &str| {
+            progress.note(&format!(
+                "failed to restore the TTL of {}; \
+                 it will be kept for {MIN_RUN_TTL_SECONDS}s: {reason}",
+                job.object.qualified_name()
+            ))
+        };
+        match tokio::time::timeout(CLEANUP_TIMEOUT, context.server.merge_patch(&path, &patch)).await
+        {
             Ok(Err(failure)) if !failure.is_not_found() => report(&failure.to_string()),
             Ok(_) => {}
             Err(_) => return report("the request timed out"),

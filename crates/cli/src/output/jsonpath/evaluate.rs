@@ -1,8 +1,10 @@
 //! Evaluates parsed JSONPath templates.
 
-use super::{Comparison, Node, Operand, Step};
-use serde_json::Value;
 use std::cmp::Ordering;
+
+use serde_json::Value;
+
+use super::{Comparison, Node, Operand, Step};
 
 /// Limits the output, which nested ranges can multiply.
 const MAX_OUTPUT_BYTES: usize = 256 << 20;
@@ -18,7 +20,12 @@ pub fn print(nodes: &[Node], value: &Value) -> Result<String, String> {
     Ok(out)
 }
 
-fn print_into(nodes: &[Node], root: &Value, current: &Value, out: &mut String) -> Result<(), String> {
+fn print_into(
+    nodes: &[Node],
+    root: &Value,
+    current: &Value,
+    out: &mut String,
+) -> Result<(), String> {
     for node in nodes {
         match node {
             Node::Text(text) => out.push_str(text),
@@ -49,7 +56,9 @@ fn print_into(nodes: &[Node], root: &Value, current: &Value, out: &mut String) -
             }
         }
         if out.len() > MAX_OUTPUT_BYTES {
-            return Err(format!("the jsonpath template produces more than {MAX_OUTPUT_BYTES} bytes"));
+            return Err(format!(
+                "the jsonpath template produces more than {MAX_OUTPUT_BYTES} bytes"
+            ));
         }
     }
     Ok(())
@@ -60,7 +69,11 @@ fn print_into(nodes: &[Node], root: &Value, current: &Value, out: &mut String) -
 /// # Errors
 ///
 /// Fails if an index is out of bounds or a slice step is not positive.
-pub fn find<'a>(steps: &[Step], root: &'a Value, current: &'a Value) -> Result<Vec<&'a Value>, String> {
+pub fn find<'a>(
+    steps: &[Step],
+    root: &'a Value,
+    current: &'a Value,
+) -> Result<Vec<&'a Value>, String> {
     let mut found = vec![current];
     let mut descended = false;
     for step in steps {
@@ -75,7 +88,13 @@ pub fn find<'a>(steps: &[Step], root: &'a Value, current: &'a Value) -> Result<V
 }
 
 /// Applies one step. `lenient` is set after `..` and ignores out-of-bounds indexes.
-fn apply<'a>(step: &Step, root: &'a Value, value: &'a Value, lenient: bool, out: &mut Vec<&'a Value>) -> Result<(), String> {
+fn apply<'a>(
+    step: &Step,
+    root: &'a Value,
+    value: &'a Value,
+    lenient: bool,
+    out: &mut Vec<&'a Value>,
+) -> Result<(), String> {
     match step {
         Step::Root => out.push(root),
         Step::Field(name) => out.extend(value.get(name.as_str())),
@@ -85,13 +104,19 @@ fn apply<'a>(step: &Step, root: &'a Value, value: &'a Value, lenient: bool, out:
             match usize::try_from(position).ok().and_then(|position| items.get(position)) {
                 Some(item) => out.push(item),
                 None if lenient => {}
-                None => return Err(format!("array index out of bounds: index {index}, length {}", items.len())),
+                None => {
+                    return Err(format!(
+                        "array index out of bounds: index {index}, length {}",
+                        items.len()
+                    ));
+                }
             }
         }
         Step::Slice(from, to, stride) => {
             let Some(items) = value.as_array() else { return Ok(()) };
             let length = items.len() as i64;
-            let clamp = |index: i64| if index < 0 { (length + index).max(0) } else { index.min(length) };
+            let clamp =
+                |index: i64| if index < 0 { (length + index).max(0) } else { index.min(length) };
             let stride = stride.unwrap_or(1);
             if stride <= 0 {
                 return Err("the step of a slice must be positive".into());
@@ -138,7 +163,12 @@ fn descend<'a>(value: &'a Value, out: &mut Vec<&'a Value>) {
     }
 }
 
-fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, root: &Value, item: &Value) -> Result<bool, String> {
+fn matches(
+    left: &Operand,
+    comparison: Option<&(Comparison, Operand)>,
+    root: &Value,
+    item: &Value,
+) -> Result<bool, String> {
     let left = evaluate_operand(left, root, item)?;
     let Some((comparison, right)) = comparison else { return Ok(!left.is_empty()) };
     let right = evaluate_operand(right, root, item)?;
@@ -158,7 +188,11 @@ fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, root: &Va
     })
 }
 
-fn evaluate_operand<'a>(operand: &'a Operand, root: &'a Value, item: &'a Value) -> Result<Vec<&'a Value>, String> {
+fn evaluate_operand<'a>(
+    operand: &'a Operand,
+    root: &'a Value,
+    item: &'a Value,
+) -> Result<Vec<&'a Value>, String> {
     match operand {
         Operand::Literal(value) => Ok(vec![value]),
         Operand::Path(steps) => find(steps, root, item),

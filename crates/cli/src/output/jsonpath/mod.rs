@@ -81,7 +81,11 @@ impl Template {
     /// Returns a message with the position of the syntax error.
     pub fn parse_relaxed(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(text);
-        let dotted = if inner.starts_with(['.', '[', '$', '@']) { inner.to_string() } else { format!(".{inner}") };
+        let dotted = if inner.starts_with(['.', '[', '$', '@']) {
+            inner.to_string()
+        } else {
+            format!(".{inner}")
+        };
         Self::parse(&format!("{{{dotted}}}"))
     }
 
@@ -100,7 +104,11 @@ impl Template {
     ///
     /// Fails on an out-of-bounds index or an invalid slice step.
     pub fn values(&self, value: &Value) -> Result<Vec<Value>, String> {
-        match self.nodes.iter().find_map(|node| if let Node::Path(steps) = node { Some(steps) } else { None }) {
+        match self
+            .nodes
+            .iter()
+            .find_map(|node| if let Node::Path(steps) = node { Some(steps) } else { None })
+        {
             Some(steps) => Ok(evaluate::find(steps, value, value)?.into_iter().cloned().collect()),
             None => Ok(vec![]),
         }

@@ -1,7 +1,8 @@
 //! A recursive descent parser for JSONPath templates.
 
-use super::{Comparison, MAX_STEPS, Node, Operand, Step};
 use serde_json::Value;
+
+use super::{Comparison, MAX_STEPS, Node, Operand, Step};
 
 struct Parser<'a> {
     text: &'a str,
@@ -24,7 +25,11 @@ pub fn template(text: &str) -> Result<Vec<Node>, String> {
 
 impl<'a> Parser<'a> {
     fn error(&self, message: &str) -> String {
-        format!("jsonpath {:?}: {message} at character {}", self.text, self.text[..self.position].chars().count() + 1)
+        format!(
+            "jsonpath {:?}: {message} at character {}",
+            self.text,
+            self.text[..self.position].chars().count() + 1
+        )
     }
 
     fn rest(&self) -> &'a str {
@@ -49,7 +54,11 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, expected: &str) -> Result<(), String> {
-        if self.take(expected) { Ok(()) } else { Err(self.error(&format!("expected {expected:?}"))) }
+        if self.take(expected) {
+            Ok(())
+        } else {
+            Err(self.error(&format!("expected {expected:?}")))
+        }
     }
 
     /// Parses up to the end of the input or the `{end}` of the enclosing range.
@@ -107,7 +116,8 @@ impl<'a> Parser<'a> {
     }
 
     fn keyword(&mut self, word: &str) -> bool {
-        let matched = self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with([' ', '}', '\t']));
+        let matched =
+            self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with([' ', '}', '\t']));
         if matched {
             self.position += word.len();
         }
@@ -171,12 +181,17 @@ impl<'a> Parser<'a> {
                     self.position += escaped.len_utf8();
                     continue;
                 }
-                '.' | '[' | ']' | '}' | '{' | ' ' | '\t' | '\n' | ')' | '(' | '=' | '!' | '<' | '>' | '"' | '\'' | ',' => break,
+                '.' | '[' | ']' | '}' | '{' | ' ' | '\t' | '\n' | ')' | '(' | '=' | '!' | '<'
+                | '>' | '"' | '\'' | ',' => break,
                 c => name.push(c),
             }
             self.position += c.len_utf8();
         }
-        if name.is_empty() { Err(self.error("expected a field name")) } else { Ok(Step::Field(name)) }
+        if name.is_empty() {
+            Err(self.error("expected a field name"))
+        } else {
+            Ok(Step::Field(name))
+        }
     }
 
     fn bracket(&mut self) -> Result<Step, String> {
@@ -215,7 +230,9 @@ impl<'a> Parser<'a> {
             _ => {
                 let first = self.integer()?;
                 if !self.take(":") {
-                    return first.map(Step::Index).ok_or_else(|| self.error("expected an index, a name in quotes, * or ?()"));
+                    return first.map(Step::Index).ok_or_else(|| {
+                        self.error("expected an index, a name in quotes, * or ?()")
+                    });
                 }
                 let second = self.integer()?;
                 let third = if self.take(":") { self.integer()? } else { None };
@@ -226,7 +243,10 @@ impl<'a> Parser<'a> {
 
     fn integer(&mut self) -> Result<Option<i64>, String> {
         let rest = self.rest();
-        let length = rest.char_indices().take_while(|(position, c)| c.is_ascii_digit() || (*position == 0 && *c == '-')).count();
+        let length = rest
+            .char_indices()
+            .take_while(|(position, c)| c.is_ascii_digit() || (*position == 0 && *c == '-'))
+            .count();
         if length == 0 {
             return Ok(None);
         }
@@ -262,8 +282,9 @@ impl<'a> Parser<'a> {
             _ => {
                 let rest = self.rest();
                 let length = rest.find([')', ' ', '=', '!', '<', '>']).unwrap_or(rest.len());
-                let literal = serde_json::from_str(&rest[..length])
-                    .map_err(|_| self.error("expected @.field, text in quotes, a number, true or false"))?;
+                let literal = serde_json::from_str(&rest[..length]).map_err(|_| {
+                    self.error("expected @.field, text in quotes, a number, true or false")
+                })?;
                 self.position += length;
                 Ok(Operand::Literal(literal))
             }

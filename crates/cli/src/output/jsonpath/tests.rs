@@ -1,16 +1,36 @@
 //! Tests for JSONPath parsing and evaluation.
 
-use super::Template;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use super::Template;
+
 fn list() -> Value {
-    json!({"kind": "List", "items": [
-        {"metadata": {"name": "pi-1", "labels": {"app.kubernetes.io/name": "x", "job-name": "pi"}}, "status": {"phase": "Failed", "n": 3,
-            "conditions": [{"type": "Ready", "status": "False"}]}},
-        {"metadata": {"name": "pi-2"}, "status": {"phase": "Succeeded", "n": 5, "conditions": [{"type": "Ready", "status": "True"}]}},
-        {"metadata": {"name": "pi-3"}, "status": {"phase": "Running", "n": 7, "ok": true}},
-    ]})
+    json!({
+        "kind": "List",
+        "items": [
+            {
+                "metadata": {
+                    "name": "pi-1",
+                    "labels": {"app.kubernetes.io/name": "x", "job-name": "pi"},
+                },
+                "status": {
+                    "phase": "Failed",
+                    "n": 3,
+                    "conditions": [{"type": "Ready", "status": "False"}],
+                },
+            },
+            {
+                "metadata": {"name": "pi-2"},
+                "status": {
+                    "phase": "Succeeded",
+                    "n": 5,
+                    "conditions": [{"type": "Ready", "status": "True"}],
+                },
+            },
+            {"metadata": {"name": "pi-3"}, "status": {"phase": "Running", "n": 7, "ok": true}},
+        ],
+    })
 }
 
 #[test]
@@ -28,10 +48,14 @@ fn renders_templates() {
         ("{.kind}{\"\\n\"}", "List\n"),
         ("{.kind}{'\\t'}x", "List\tx"),
         ("kind={.kind}.", "kind=List."),
-        ("{range .items[*]}{.metadata.name}{\"\\t\"}{.status.phase}{\"\\n\"}{end}", "pi-1\tFailed\npi-2\tSucceeded\npi-3\tRunning\n"),
+        (
+            "{range .items[*]}{.metadata.name}{\"\\t\"}{.status.phase}{\"\\n\"}{end}",
+            "pi-1\tFailed\npi-2\tSucceeded\npi-3\tRunning\n",
+        ),
         ("{range .items}{.metadata.name},{end}", "pi-1,pi-2,pi-3,"),
         (
-            "{range .items[*]}{.metadata.name}:{range .status.conditions[*]}{.type}={.status};{end} {end}",
+            "{range .items[*]}{.metadata.name}:{range \
+             .status.conditions[*]}{.type}={.status};{end} {end}",
             "pi-1:Ready=False; pi-2:Ready=True; pi-3: ",
         ),
         ("{.items[?(@.status.phase==\"Failed\")].metadata.name}", "pi-1"),
@@ -45,7 +69,10 @@ fn renders_templates() {
         ("{.items[0].metadata.labels['app.kubernetes.io/name']}", "x"),
         ("{.items[0].metadata.labels.job-name}", "pi"),
         ("{.items[0]['metadata'].name}", "pi-1"),
-        ("{.items[0].metadata['name','labels']}", "pi-1 {\"app.kubernetes.io/name\":\"x\",\"job-name\":\"pi\"}"),
+        (
+            "{.items[0].metadata['name','labels']}",
+            "pi-1 {\"app.kubernetes.io/name\":\"x\",\"job-name\":\"pi\"}",
+        ),
         ("{..name}", "pi-1 pi-2 pi-3"),
         ("{.items[2].status.*}", "7 true Running"),
         ("{.items[0].status.conditions}", "[{\"status\":\"False\",\"type\":\"Ready\"}]"),
@@ -59,7 +86,10 @@ fn renders_templates() {
         let printed = Template::parse(template).and_then(|t| t.print(&list()));
         assert_eq!(printed.as_deref(), Ok(expected), "{template}");
     }
-    assert_eq!(Template::parse("{.}").and_then(|t| t.print(&json!({"a": 1}))).as_deref(), Ok("{\"a\":1}"));
+    assert_eq!(
+        Template::parse("{.}").and_then(|t| t.print(&json!({"a": 1}))).as_deref(),
+        Ok("{\"a\":1}")
+    );
 }
 
 #[test]
@@ -77,7 +107,10 @@ fn rejects_invalid_templates() {
         ("{.a[99999999999999999999]}", "not a number"),
     ] {
         let result = Template::parse(template);
-        assert!(result.as_ref().is_err_and(|message| message.contains(expected)), "{template}: {result:?}");
+        assert!(
+            result.as_ref().is_err_and(|message| message.contains(expected)),
+            "{template}: {result:?}"
+        );
     }
     let printed = Template::parse("{.items[9].x}").and_then(|t| t.print(&list()));
     assert!(printed.is_err_and(|message| message.contains("out of bounds")));
@@ -86,7 +119,8 @@ fn rejects_invalid_templates() {
 #[test]
 fn accepts_relaxed_syntax() {
     for text in ["{.status.n}", ".status.n", "status.n", "{status.n}"] {
-        let values = Template::parse_relaxed(text).and_then(|t| t.values(&json!({"status": {"n": 3}})));
+        let values =
+            Template::parse_relaxed(text).and_then(|t| t.values(&json!({"status": {"n": 3}})));
         assert_eq!(values, Ok(vec![json!(3)]), "{text}");
     }
 }

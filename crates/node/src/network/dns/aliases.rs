@@ -1,12 +1,13 @@
 //! Follows the CNAME chains of ExternalName Services, up to `MAX_DNS_ALIASES` steps. Stub resolvers
 //! in Pods expect the server to do this.
 
-use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::{
+    op::{Message, Query, ResponseCode},
+    rr::{Name, RData, Record, RecordType},
+};
 
 use super::zone::{Answer, Zone, lookup};
-use crate::limits::MAX_DNS_ALIASES;
-use crate::network::services::Services;
+use crate::{limits::MAX_DNS_ALIASES, network::services::Services};
 
 /// A CNAME chain from the queried name to its canonical name.
 #[derive(Debug)]
@@ -46,7 +47,10 @@ impl AliasChain {
     /// malformed or an error other than NXDOMAIN.
     pub fn with_response(mut self, response: &[u8]) -> Option<Self> {
         let response = Message::from_vec(response).ok()?;
-        let (aliases, records): (Vec<_>, _) = response.answers.into_iter().partition(|record| record.record_type() == RecordType::CNAME);
+        let (aliases, records): (Vec<_>, _) = response
+            .answers
+            .into_iter()
+            .partition(|record| record.record_type() == RecordType::CNAME);
         self.aliases.extend(aliases);
         self.answer = match response.metadata.response_code {
             ResponseCode::NoError => Answer::Records(records),
@@ -62,8 +66,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::Ipv4Addr;
 
-    use hickory_proto::op::OpCode;
-    use hickory_proto::rr::rdata::A;
+    use hickory_proto::{op::OpCode, rr::rdata::A};
     use serde_json::json;
 
     use super::*;
@@ -72,7 +75,12 @@ mod tests {
     fn follow(name: &str, kind: RecordType) -> AliasChain {
         let alias = |name: &str, target: &str| {
             let spec = json!({"type": "ExternalName", "externalName": target});
-            std::sync::Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
+            std::sync::Arc::new(
+                piecework_codec::from_value(
+                    json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec}),
+                )
+                .unwrap(),
+            )
         };
         let all = [
             alias("api", "kubernetes.default.svc.cluster.local"),
@@ -80,8 +88,18 @@ mod tests {
             alias("db", "db.example.com."),
         ];
         let (services, pods) = ("10.96.0.0/12".parse().unwrap(), "10.4.0.0/22".parse().unwrap());
-        let zone = Zone { domain: "cluster.local".into(), services, pods, api: Ipv4Addr::new(10, 96, 0, 1) };
-        AliasChain::follow(&zone, &join(&all, &[], "node"), &Name::from_ascii(format!("{name}.n.svc.cluster.local.")).unwrap(), kind)
+        let zone = Zone {
+            domain: "cluster.local".into(),
+            services,
+            pods,
+            api: Ipv4Addr::new(10, 96, 0, 1),
+        };
+        AliasChain::follow(
+            &zone,
+            &join(&all, &[], "node"),
+            &Name::from_ascii(format!("{name}.n.svc.cluster.local.")).unwrap(),
+            kind,
+        )
     }
 
     fn summarize(chain: &AliasChain) -> Vec<String> {
@@ -91,13 +109,26 @@ mod tests {
 
     #[test]
     fn resolves_internal_and_external_aliases() {
-        assert_eq!(summarize(&follow("api", RecordType::A)), ["kubernetes.default.svc.cluster.local.", "10.96.0.1"]);
-        assert_eq!(summarize(&follow("api", RecordType::CNAME)), ["kubernetes.default.svc.cluster.local."]);
+        assert_eq!(
+            summarize(&follow("api", RecordType::A)),
+            ["kubernetes.default.svc.cluster.local.", "10.96.0.1"]
+        );
+        assert_eq!(
+            summarize(&follow("api", RecordType::CNAME)),
+            ["kubernetes.default.svc.cluster.local."]
+        );
         assert_eq!(summarize(&follow("self", RecordType::A)).len(), MAX_DNS_ALIASES);
         let outside = follow("db", RecordType::A);
         assert_eq!(outside.answer, Answer::OutOfZone);
         let mut response = Message::response(1, OpCode::Query);
-        response.add_answer(Record::from_rdata(outside.end.clone(), 60, RData::A(A::new(192, 0, 2, 7))));
-        assert_eq!(summarize(&outside.with_response(&response.to_vec().unwrap()).unwrap()), ["db.example.com.", "192.0.2.7"]);
+        response.add_answer(Record::from_rdata(
+            outside.end.clone(),
+            60,
+            RData::A(A::new(192, 0, 2, 7)),
+        ));
+        assert_eq!(
+            summarize(&outside.with_response(&response.to_vec().unwrap()).unwrap()),
+            ["db.example.com.", "192.0.2.7"]
+        );
     }
 }

@@ -3,8 +3,10 @@
 //! Only queries with exactly one question are supported. UDP responses are truncated to the size
 //! that the client accepts.
 
-use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
-use hickory_proto::rr::{DNSClass, Record};
+use hickory_proto::{
+    op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
+    rr::{DNSClass, Record},
+};
 
 use super::zone::{Answer, Zone};
 
@@ -31,7 +33,9 @@ pub fn parse(bytes: &[u8]) -> Request {
         return Request::Invalid;
     }
     match message.queries.as_slice() {
-        [query] if message.metadata.op_code == OpCode::Query && query.query_class() == DNSClass::IN => {
+        [query]
+            if message.metadata.op_code == OpCode::Query && query.query_class() == DNSClass::IN =>
+        {
             let query = query.clone();
             Request::Query(Box::new(message), query)
         }
@@ -53,7 +57,13 @@ pub fn encode_error(request: &Message, code: ResponseCode) -> Vec<u8> {
 /// Encodes the response to a query, or returns `None` if the name is outside the zone. `aliases`
 /// lead from the queried name to the answer. With `udp`, the response is truncated to the client's
 /// limit.
-pub fn encode_response(request: &Message, zone: &Zone, aliases: &[Record], answer: Answer, udp: bool) -> Option<Vec<u8>> {
+pub fn encode_response(
+    request: &Message,
+    zone: &Zone,
+    aliases: &[Record],
+    answer: Answer,
+    udp: bool,
+) -> Option<Vec<u8>> {
     let (code, mut records) = match answer {
         Answer::Records(records) => (ResponseCode::NoError, records),
         Answer::NxDomain => (ResponseCode::NXDomain, Vec::new()),
@@ -80,7 +90,11 @@ pub fn encode_response(request: &Message, zone: &Zone, aliases: &[Record], answe
         response.set_edns(edns);
     }
     let bytes = response.to_vec().ok()?;
-    if udp && bytes.len() > udp_limit(request) { truncate(response, udp_limit(request)) } else { Some(bytes) }
+    if udp && bytes.len() > udp_limit(request) {
+        truncate(response, udp_limit(request))
+    } else {
+        Some(bytes)
+    }
 }
 
 /// Truncates to as many records as fit, because musl before 1.2.4 (Alpine 3.17) does not retry over
@@ -97,7 +111,10 @@ fn truncate(mut response: Message, max_bytes: usize) -> Option<Vec<u8>> {
 }
 
 fn udp_limit(request: &Message) -> usize {
-    let offered = request.edns.as_ref().map_or(MAX_UDP_BYTES, |edns| usize::from(edns.max_payload().min(MAX_EDNS_BYTES)));
+    let offered = request
+        .edns
+        .as_ref()
+        .map_or(MAX_UDP_BYTES, |edns| usize::from(edns.max_payload().min(MAX_EDNS_BYTES)));
     offered.max(MAX_UDP_BYTES)
 }
 
@@ -121,7 +138,10 @@ mod tests {
 
     fn query(edns: Option<u16>) -> Message {
         let mut message = Message::query();
-        message.add_query(Query::query(Name::from_ascii("ring.default.svc.cluster.local.").unwrap(), RecordType::A));
+        message.add_query(Query::query(
+            Name::from_ascii("ring.default.svc.cluster.local.").unwrap(),
+            RecordType::A,
+        ));
         if let Some(bytes) = edns {
             let mut edns = Edns::new();
             edns.set_max_payload(bytes);
@@ -132,7 +152,11 @@ mod tests {
 
     fn addresses(count: u8) -> Answer {
         let name = Name::from_ascii("ring.default.svc.cluster.local.").unwrap();
-        Answer::Records((0..count).map(|last| Record::from_rdata(name.clone(), 5, RData::A(A::new(10, 4, 0, last)))).collect())
+        Answer::Records(
+            (0..count)
+                .map(|last| Record::from_rdata(name.clone(), 5, RData::A(A::new(10, 4, 0, last))))
+                .collect(),
+        )
     }
 
     #[test]
@@ -150,19 +174,40 @@ mod tests {
             let request = query(edns);
             let bytes = encode_response(&request, &zone(), &[], addresses(records), udp).unwrap();
             let response = Message::from_vec(&bytes).unwrap();
-            assert_eq!((response.metadata.id, response.metadata.truncation), (request.metadata.id, truncated), "{records} {edns:?} {udp}");
-            assert_eq!((response.answers.len(), response.edns.is_some()), (expected_records, edns.is_some()), "{records} {edns:?} {udp}");
+            assert_eq!(
+                (response.metadata.id, response.metadata.truncation),
+                (request.metadata.id, truncated),
+                "{records} {edns:?} {udp}"
+            );
+            assert_eq!(
+                (response.answers.len(), response.edns.is_some()),
+                (expected_records, edns.is_some()),
+                "{records} {edns:?} {udp}"
+            );
             assert!(!udp || bytes.len() <= usize::from(edns.unwrap_or(512).min(MAX_EDNS_BYTES)));
         }
     }
 
     #[test]
     fn rotates_records_by_query_id() {
-        for (id, first) in [(0, "10.4.0.0"), (1, "10.4.0.1"), (2, "10.4.0.2"), (3, "10.4.0.0"), (u16::MAX, "10.4.0.0")] {
+        for (id, first) in [
+            (0, "10.4.0.0"),
+            (1, "10.4.0.1"),
+            (2, "10.4.0.2"),
+            (3, "10.4.0.0"),
+            (u16::MAX, "10.4.0.0"),
+        ] {
             let mut request = query(None);
             request.metadata.id = id;
-            let response = Message::from_vec(&encode_response(&request, &zone(), &[], addresses(3), true).unwrap()).unwrap();
-            assert_eq!((response.answers[0].data.to_string().as_str(), response.answers.len()), (first, 3), "{id}");
+            let response = Message::from_vec(
+                &encode_response(&request, &zone(), &[], addresses(3), true).unwrap(),
+            )
+            .unwrap();
+            assert_eq!(
+                (response.answers[0].data.to_string().as_str(), response.answers.len()),
+                (first, 3),
+                "{id}"
+            );
         }
     }
 
@@ -170,7 +215,10 @@ mod tests {
     fn nxdomain_includes_soa() {
         let bytes = encode_response(&query(None), &zone(), &[], Answer::NxDomain, true).unwrap();
         let response = Message::from_vec(&bytes).unwrap();
-        assert_eq!((response.metadata.response_code, response.authorities.len()), (ResponseCode::NXDomain, 1));
+        assert_eq!(
+            (response.metadata.response_code, response.authorities.len()),
+            (ResponseCode::NXDomain, 1)
+        );
         assert!(response.metadata.authoritative);
         assert_eq!(encode_response(&query(None), &zone(), &[], Answer::OutOfZone, true), None);
     }
@@ -178,7 +226,10 @@ mod tests {
     #[test]
     fn classifies_requests() {
         assert!(matches!(parse(b"nonsense"), Request::Invalid));
-        assert!(matches!(parse(&Message::response(7, OpCode::Query).to_vec().unwrap()), Request::Invalid));
+        assert!(matches!(
+            parse(&Message::response(7, OpCode::Query).to_vec().unwrap()),
+            Request::Invalid
+        ));
         assert!(matches!(parse(&Message::query().to_vec().unwrap()), Request::Unsupported(_)));
         assert!(matches!(parse(&query(None).to_vec().unwrap()), Request::Query(..)));
     }

@@ -3,28 +3,39 @@
 //! Only local Pods and the host are served. Forwarded queries and TCP connections are limited both
 //! in total and per Pod.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::sync::Arc;
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    sync::Arc,
+};
 
 use hickory_proto::op::{Message, ResponseCode};
-use piecework_runtime::bridge_netns;
-use piecework_runtime::forwarding::{Protocol, ServiceAddress};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use piecework_runtime::{
+    bridge_netns,
+    forwarding::{Protocol, ServiceAddress},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream, UdpSocket},
+    sync::watch,
+    task::JoinSet,
+    time::timeout,
+};
 
-use super::aliases::AliasChain;
-use super::message::{self, Request};
-use super::upstream;
-use super::zone::{Answer, Zone};
-use crate::accept;
-use crate::limits::{DNS_CONNECTION_IDLE, MAX_DNS_CONNECTIONS, MAX_DNS_CONNECTIONS_PER_POD, MAX_DNS_QUERIES, MAX_DNS_QUERIES_PER_POD};
-use crate::network::is_local;
-use crate::network::peer_limits::PeerLimiter;
-use crate::network::services::Services;
+use super::{
+    aliases::AliasChain,
+    message::{self, Request},
+    upstream,
+    zone::{Answer, Zone},
+};
+use crate::{
+    accept,
+    limits::{
+        DNS_CONNECTION_IDLE, MAX_DNS_CONNECTIONS, MAX_DNS_CONNECTIONS_PER_POD, MAX_DNS_QUERIES,
+        MAX_DNS_QUERIES_PER_POD,
+    },
+    network::{is_local, peer_limits::PeerLimiter, services::Services},
+};
 
 const PORT: u16 = 53;
 /// Longer UDP requests are truncated and fail to parse.
@@ -46,7 +57,10 @@ pub struct Sockets {
 pub async fn bind(address: Ipv4Addr) -> io::Result<Sockets> {
     let bind_port = async |port| {
         let socket_address = SocketAddr::from((address, port));
-        Ok(Sockets { udp: bridge_netns::bind_udp(socket_address).await?, tcp: bridge_netns::listen(socket_address)? })
+        Ok(Sockets {
+            udp: bridge_netns::bind_udp(socket_address).await?,
+            tcp: bridge_netns::listen(socket_address)?,
+        })
     };
     match bind_port(PORT).await {
         Err(_) => bind_port(0).await,
@@ -58,10 +72,15 @@ impl Sockets {
     /// Returns the redirects from port 53 to the bound ports, if they differ.
     pub fn redirects(&self) -> Vec<(ServiceAddress, SocketAddrV4)> {
         let redirect = |(protocol, bound): (Protocol, io::Result<SocketAddr>)| match bound {
-            Ok(SocketAddr::V4(bound)) if bound.port() != PORT => Some((ServiceAddress { address: *bound.ip(), protocol, port: PORT }, bound)),
+            Ok(SocketAddr::V4(bound)) if bound.port() != PORT => {
+                Some((ServiceAddress { address: *bound.ip(), protocol, port: PORT }, bound))
+            }
             _ => None,
         };
-        [(Protocol::Udp, self.udp.local_addr()), (Protocol::Tcp, self.tcp.local_addr())].into_iter().filter_map(redirect).collect()
+        [(Protocol::Udp, self.udp.local_addr()), (Protocol::Tcp, self.tcp.local_addr())]
+            .into_iter()
+            .filter_map(redirect)
+            .collect()
     }
 }
 
@@ -85,12 +104,16 @@ impl Server {
 
     /// Serves requests until the future is dropped.
     pub async fn run(self: Arc<Self>, sockets: Sockets) {
-        tokio::join!(Arc::clone(&self).serve_udp(Arc::new(sockets.udp)), self.serve_tcp(sockets.tcp));
+        tokio::join!(
+            Arc::clone(&self).serve_udp(Arc::new(sockets.udp)),
+            self.serve_tcp(sockets.tcp)
+        );
     }
 
     async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>) {
         let mut forwarded = JoinSet::new();
-        let mut limiter = PeerLimiter::new(MAX_DNS_QUERIES, MAX_DNS_QUERIES_PER_POD, self.zone.pods);
+        let mut limiter =
+            PeerLimiter::new(MAX_DNS_QUERIES, MAX_DNS_QUERIES_PER_POD, self.zone.pods);
         let mut buffer = vec![0; MAX_REQUEST_BYTES];
         loop {
             while forwarded.try_join_next().is_some() {}
@@ -109,13 +132,26 @@ impl Server {
                 Outcome::Respond(bytes) => respond(&socket, &bytes, peer).await,
                 Outcome::Forward(request, chain) => match limiter.try_acquire(peer.ip()) {
                     Some(permit) => {
-                        let (socket, bytes, zone) = (Arc::clone(&socket), buffer[..length].to_vec(), self.zone.clone());
+                        let (socket, bytes, zone) =
+                            (Arc::clone(&socket), buffer[..length].to_vec(), self.zone.clone());
                         forwarded.spawn(async move {
-                            respond(&socket, &forward(&zone, &request, &bytes, *chain, true).await, peer).await;
+                            respond(
+                                &socket,
+                                &forward(&zone, &request, &bytes, *chain, true).await,
+                                peer,
+                            )
+                            .await;
                             drop(permit);
                         });
                     }
-                    None => respond(&socket, &message::encode_error(&request, ResponseCode::ServFail), peer).await,
+                    None => {
+                        respond(
+                            &socket,
+                            &message::encode_error(&request, ResponseCode::ServFail),
+                            peer,
+                        )
+                        .await
+                    }
                 },
                 Outcome::Ignore => {}
             }
@@ -124,7 +160,8 @@ impl Server {
 
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
         let mut connections = JoinSet::new();
-        let mut limiter = PeerLimiter::new(MAX_DNS_CONNECTIONS, MAX_DNS_CONNECTIONS_PER_POD, self.zone.pods);
+        let mut limiter =
+            PeerLimiter::new(MAX_DNS_CONNECTIONS, MAX_DNS_CONNECTIONS_PER_POD, self.zone.pods);
         loop {
             let (stream, peer) = accept::next(&listener, "a DNS connection").await;
             if self.is_allowed(peer.ip())
@@ -144,15 +181,22 @@ impl Server {
     /// Handles one query at a time, so the connection limit also bounds forwarded queries.
     async fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
-            let mut request = vec![0; usize::from(timeout(DNS_CONNECTION_IDLE, stream.read_u16()).await??)];
+            let mut request =
+                vec![0; usize::from(timeout(DNS_CONNECTION_IDLE, stream.read_u16()).await??)];
             timeout(DNS_CONNECTION_IDLE, stream.read_exact(&mut request)).await??;
             let response = match self.handle(&request, false) {
                 Outcome::Respond(bytes) => bytes,
-                Outcome::Forward(message, chain) => forward(&self.zone, &message, &request, *chain, false).await,
+                Outcome::Forward(message, chain) => {
+                    forward(&self.zone, &message, &request, *chain, false).await
+                }
                 Outcome::Ignore => return Ok(()),
             };
             let length = u16::try_from(response.len()).map_err(io::Error::other)?;
-            timeout(DNS_CONNECTION_IDLE, stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat())).await??;
+            timeout(
+                DNS_CONNECTION_IDLE,
+                stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat()),
+            )
+            .await??;
         }
     }
 
@@ -164,7 +208,8 @@ impl Server {
         match message::parse(bytes) {
             Request::Query(request, query) => {
                 let services = Arc::clone(&self.services.borrow());
-                let mut chain = AliasChain::follow(&self.zone, &services, query.name(), query.query_type());
+                let mut chain =
+                    AliasChain::follow(&self.zone, &services, query.name(), query.query_type());
                 let answer = std::mem::replace(&mut chain.answer, Answer::OutOfZone);
                 match message::encode_response(&request, &self.zone, &chain.aliases, answer, udp) {
                     Some(response) => Outcome::Respond(response),
@@ -179,8 +224,15 @@ impl Server {
 
 /// Forwards a query to the host's resolvers. `resolv.conf` is reread each time because it changes
 /// when the host switches networks.
-async fn forward(zone: &Zone, request: &Message, bytes: &[u8], chain: AliasChain, udp: bool) -> Vec<u8> {
-    let servers = upstream::parse_servers(&tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default());
+async fn forward(
+    zone: &Zone,
+    request: &Message,
+    bytes: &[u8],
+    chain: AliasChain,
+    udp: bool,
+) -> Vec<u8> {
+    let servers =
+        upstream::parse_servers(&tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default());
     let response = async {
         if chain.aliases.is_empty() {
             return upstream::query(&servers, bytes, udp).await;
@@ -205,8 +257,10 @@ async fn respond(socket: &UdpSocket, bytes: &[u8], peer: SocketAddr) {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use hickory_proto::op::{Message, Query};
-    use hickory_proto::rr::{Name, RecordType};
+    use hickory_proto::{
+        op::{Message, Query},
+        rr::{Name, RecordType},
+    };
 
     use super::*;
 
@@ -220,11 +274,17 @@ mod tests {
             api: Ipv4Addr::new(10, 96, 0, 1),
         };
         let (_sender, services) = watch::channel(Arc::default());
-        let bound = Sockets { udp: UdpSocket::bind("127.0.0.1:0").await.unwrap(), tcp: TcpListener::bind("127.0.0.1:0").await.unwrap() };
+        let bound = Sockets {
+            udp: UdpSocket::bind("127.0.0.1:0").await.unwrap(),
+            tcp: TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        };
         let (udp, tcp) = (bound.udp.local_addr().unwrap(), bound.tcp.local_addr().unwrap());
         tokio::spawn(Server::new(zone, services).run(bound));
         let mut request = Message::query();
-        request.add_query(Query::query(Name::from_ascii("kubernetes.default.svc.cluster.local.").unwrap(), RecordType::A));
+        request.add_query(Query::query(
+            Name::from_ascii("kubernetes.default.svc.cluster.local.").unwrap(),
+            RecordType::A,
+        ));
         (udp, tcp, request.to_vec().unwrap())
     }
 

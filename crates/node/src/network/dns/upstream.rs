@@ -1,13 +1,17 @@
 //! Forwards queries for names outside the cluster to the host's resolvers. Requests and responses
 //! pass through unchanged.
 
-use std::io;
-use std::net::{SocketAddr, SocketAddrV6};
+use std::{
+    io,
+    net::{SocketAddr, SocketAddrV6},
+};
 
 use piecework_runtime::resolver;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpStream, UdpSocket},
+    time::timeout,
+};
 
 use crate::limits::{DNS_UPSTREAM_TIMEOUT, MAX_DNS_UPSTREAMS};
 
@@ -25,13 +29,23 @@ pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
     let server = |name: &str| match name.split_once('%') {
         // A link-local address with a zone.
         Some((address, link)) => {
-            let index = || std::fs::read_to_string(format!("/sys/class/net/{link}/ifindex")).ok()?.trim().parse().ok();
+            let index = || {
+                std::fs::read_to_string(format!("/sys/class/net/{link}/ifindex"))
+                    .ok()?
+                    .trim()
+                    .parse()
+                    .ok()
+            };
             let scope = link.parse().ok().or_else(index)?;
             Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
         }
         None => Some(SocketAddr::new(name.parse().ok()?, PORT)),
     };
-    text.lines().filter_map(resolver::parse_nameserver).filter_map(server).take(MAX_DNS_UPSTREAMS).collect()
+    text.lines()
+        .filter_map(resolver::parse_nameserver)
+        .filter_map(server)
+        .take(MAX_DNS_UPSTREAMS)
+        .collect()
 }
 
 /// Tries the servers in order and returns the first usable response, or else the first error
@@ -39,9 +53,13 @@ pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
 pub async fn query(servers: &[SocketAddr], request: &[u8], udp: bool) -> Option<Vec<u8>> {
     let mut first_error = None;
     for server in servers {
-        let exchange = async { if udp { query_udp(*server, request).await } else { query_tcp(*server, request).await } };
+        let exchange = async {
+            if udp { query_udp(*server, request).await } else { query_tcp(*server, request).await }
+        };
         match timeout(DNS_UPSTREAM_TIMEOUT, exchange).await {
-            Ok(Ok(response)) if is_retryable(&response) => first_error = first_error.or(Some(response)),
+            Ok(Ok(response)) if is_retryable(&response) => {
+                first_error = first_error.or(Some(response))
+            }
             Ok(Ok(response)) => return Some(response),
             Ok(Err(error)) => tracing::debug!(%server, %error, "upstream DNS query failed"),
             Err(_) => tracing::debug!(%server, "upstream DNS query timed out"),
@@ -55,7 +73,8 @@ fn is_retryable(response: &[u8]) -> bool {
 }
 
 async fn query_udp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
-    let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
+    let any: SocketAddr =
+        if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
     // Use a fresh ephemeral port per query, which a spoofer has to guess. Connecting filters out
     // other senders.
     let socket = UdpSocket::bind(any).await?;
@@ -87,12 +106,16 @@ mod tests {
 
     #[test]
     fn parses_resolv_conf() {
-        let text =
-            "# comment\nnameserver 127.0.0.53\nsearch x\nnameserver fd00::1\nnameserver bad\nnameserver 192.0.2.1\nnameserver 192.0.2.2\n";
+        let text = "# comment\nnameserver 127.0.0.53\nsearch x\nnameserver fd00::1\n\
+             nameserver bad\nnameserver 192.0.2.1\nnameserver 192.0.2.2\n";
         let parsed: Vec<String> = parse_servers(text).iter().map(ToString::to_string).collect();
         assert_eq!(parsed, ["127.0.0.53:53", "[fd00::1]:53", "192.0.2.1:53"]);
         assert_eq!(parse_servers(""), []);
-        let parsed: Vec<String> = parse_servers("nameserver 192.0.2.1 # near\nnameserver fe80::1%lo\n").iter().map(ToString::to_string).collect();
+        let parsed: Vec<String> =
+            parse_servers("nameserver 192.0.2.1 # near\nnameserver fe80::1%lo\n")
+                .iter()
+                .map(ToString::to_string)
+                .collect();
         assert_eq!(parsed, ["192.0.2.1:53", "[fe80::1%1]:53"]);
     }
 
@@ -109,7 +132,10 @@ mod tests {
         });
         // The kernel reports this port as unreachable.
         let closed_port = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        assert_eq!(query(&[closed_port, address], b"id\0\0question", true).await.unwrap(), b"id\0\0question");
+        assert_eq!(
+            query(&[closed_port, address], b"id\0\0question", true).await.unwrap(),
+            b"id\0\0question"
+        );
         assert_eq!(query(&[], b"id\0\0question", true).await, None);
     }
 

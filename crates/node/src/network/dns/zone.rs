@@ -4,11 +4,13 @@
 
 use std::net::Ipv4Addr;
 
-use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV};
-use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::rr::{
+    Name, RData, Record, RecordType,
+    rdata::{A, CNAME, PTR, SOA, SRV},
+};
 use piecework_runtime::forwarding::AddressRange;
 
-use crate::network::services::{Endpoint, Port, ServiceKind, Service, Services};
+use crate::network::services::{Endpoint, Port, Service, ServiceKind, Services};
 
 /// Record TTL in seconds. Short, because endpoints change often.
 const TTL_SECONDS: u32 = 5;
@@ -55,7 +57,11 @@ pub fn lookup(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -
     if let Some(reversed) = text.strip_suffix(".in-addr.arpa") {
         return query.reverse(reversed);
     }
-    let relative = if text == zone.domain { Some("") } else { text.strip_suffix(&zone.domain).and_then(|rest| rest.strip_suffix('.')) };
+    let relative = if text == zone.domain {
+        Some("")
+    } else {
+        text.strip_suffix(&zone.domain).and_then(|rest| rest.strip_suffix('.'))
+    };
     let Some(relative) = relative else { return Answer::OutOfZone };
     let labels: Vec<&str> = relative.split('.').filter(|label| !label.is_empty()).collect();
     match labels.as_slice() {
@@ -64,7 +70,9 @@ pub fn lookup(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -
         [namespace, "svc" | "pod"] => query.namespace(namespace),
         [address, _, "pod"] => query.pod(address),
         [service, namespace, "svc"] => query.service(namespace, service),
-        [port, protocol, service, namespace, "svc"] if port.starts_with('_') && protocol.starts_with('_') => {
+        [port, protocol, service, namespace, "svc"]
+            if port.starts_with('_') && protocol.starts_with('_') =>
+        {
             query.port(namespace, service, &port[1..], &protocol[1..])
         }
         [endpoint, service, namespace, "svc"] => query.endpoint(namespace, service, endpoint),
@@ -76,7 +84,10 @@ impl Zone {
     /// Returns the zone's SOA record, which sets the negative caching TTL.
     pub fn soa(&self) -> Option<Record> {
         let zone = fqdn(&self.domain)?;
-        let (server, mailbox) = (fqdn(&format!("ns.dns.{}", self.domain))?, fqdn(&format!("hostmaster.{}", self.domain))?);
+        let (server, mailbox) = (
+            fqdn(&format!("ns.dns.{}", self.domain))?,
+            fqdn(&format!("hostmaster.{}", self.domain))?,
+        );
         let soa = SOA::new(server, mailbox, 1, SOA_REFRESH, SOA_RETRY, SOA_EXPIRE, TTL_SECONDS);
         Some(Record::from_rdata(zone, TTL_SECONDS, RData::SOA(soa)))
     }
@@ -91,11 +102,14 @@ impl Lookup<'_> {
         if self.kind != RecordType::A {
             return Answer::Records(vec![]);
         }
-        Answer::Records(addresses.into_iter().map(|address| self.record(RData::A(A(address)))).collect())
+        Answer::Records(
+            addresses.into_iter().map(|address| self.record(RData::A(A(address)))).collect(),
+        )
     }
 
     fn namespace(&self, namespace: &str) -> Answer {
-        let exists = namespace == "default" || self.services.keys().any(|(candidate, _)| candidate == namespace);
+        let exists = namespace == "default"
+            || self.services.keys().any(|(candidate, _)| candidate == namespace);
         if exists { Answer::Records(vec![]) } else { Answer::NxDomain }
     }
 
@@ -113,18 +127,28 @@ impl Lookup<'_> {
 
     fn service(&self, namespace: &str, name: &str) -> Answer {
         let Some(service) = self.find(namespace, name) else {
-            return if (namespace, name) == ("default", "kubernetes") { self.addresses([self.zone.api]) } else { Answer::NxDomain };
+            return if (namespace, name) == ("default", "kubernetes") {
+                self.addresses([self.zone.api])
+            } else {
+                Answer::NxDomain
+            };
         };
         match &service.kind {
-            ServiceKind::ClusterIp(address) if self.kind != RecordType::SRV => self.addresses([*address]),
+            ServiceKind::ClusterIp(address) if self.kind != RecordType::SRV => {
+                self.addresses([*address])
+            }
             ServiceKind::Headless if self.kind != RecordType::SRV => {
-                let mut addresses: Vec<Ipv4Addr> = published_endpoints(service).map(|endpoint| endpoint.address).collect();
+                let mut addresses: Vec<Ipv4Addr> =
+                    published_endpoints(service).map(|endpoint| endpoint.address).collect();
                 addresses.dedup();
                 if addresses.is_empty() { Answer::NxDomain } else { self.addresses(addresses) }
             }
-            ServiceKind::ExternalName(target) => {
-                Answer::Records(fqdn(target).map(|target| self.record(RData::CNAME(CNAME(target)))).into_iter().collect())
-            }
+            ServiceKind::ExternalName(target) => Answer::Records(
+                fqdn(target)
+                    .map(|target| self.record(RData::CNAME(CNAME(target))))
+                    .into_iter()
+                    .collect(),
+            ),
             _ => self.ports(namespace, name, service, |_| true),
         }
     }
@@ -132,31 +156,52 @@ impl Lookup<'_> {
     /// Resolves `_http._tcp.service.namespace.svc`.
     fn port(&self, namespace: &str, name: &str, port: &str, protocol: &str) -> Answer {
         let Some(service) = self.find(namespace, name) else { return Answer::NxDomain };
-        let selects = |candidate: &Port| candidate.name == port && candidate.protocol.name() == protocol;
+        let selects =
+            |candidate: &Port| candidate.name == port && candidate.protocol.name() == protocol;
         let endpoint_ports = service.endpoints.iter().flat_map(|endpoint| &endpoint.ports);
         if !service.ports.iter().chain(endpoint_ports).any(selects) {
             return Answer::NxDomain;
         }
-        if self.kind == RecordType::SRV { self.ports(namespace, name, service, selects) } else { Answer::Records(vec![]) }
+        if self.kind == RecordType::SRV {
+            self.ports(namespace, name, service, selects)
+        } else {
+            Answer::Records(vec![])
+        }
     }
 
-    fn ports(&self, namespace: &str, name: &str, service: &Service, selects: impl Fn(&Port) -> bool) -> Answer {
+    fn ports(
+        &self,
+        namespace: &str,
+        name: &str,
+        service: &Service,
+        selects: impl Fn(&Port) -> bool,
+    ) -> Answer {
         let service_name = format!("{name}.{namespace}.svc.{}", self.zone.domain);
         let mut targets: Vec<(u16, String)> = match service.kind {
             ServiceKind::Headless => published_endpoints(service)
                 .flat_map(|endpoint| {
                     let target = format!("{}.{service_name}", label(endpoint));
-                    endpoint.ports.iter().filter(|port| selects(port)).map(move |port| (port.port, target.clone()))
+                    endpoint
+                        .ports
+                        .iter()
+                        .filter(|port| selects(port))
+                        .map(move |port| (port.port, target.clone()))
                 })
                 .collect(),
-            _ => service.ports.iter().filter(|port| selects(port)).map(|port| (port.port, service_name.clone())).collect(),
+            _ => service
+                .ports
+                .iter()
+                .filter(|port| selects(port))
+                .map(|port| (port.port, service_name.clone()))
+                .collect(),
         };
         targets.sort_unstable();
         targets.dedup();
         // All targets have equal weight.
         let weight = (100 / targets.len().max(1)).max(1) as u16;
-        let records =
-            targets.into_iter().filter_map(|(port, target)| Some(self.record(RData::SRV(SRV::new(0, weight, port, fqdn(&target)?)))));
+        let records = targets.into_iter().filter_map(|(port, target)| {
+            Some(self.record(RData::SRV(SRV::new(0, weight, port, fqdn(&target)?))))
+        });
         Answer::Records(records.collect())
     }
 
@@ -164,8 +209,10 @@ impl Lookup<'_> {
     /// need not be headless.
     fn endpoint(&self, namespace: &str, name: &str, hostname: &str) -> Answer {
         let Some(service) = self.find(namespace, name) else { return Answer::NxDomain };
-        let mut addresses: Vec<Ipv4Addr> =
-            published_endpoints(service).filter(|endpoint| label(endpoint) == hostname).map(|endpoint| endpoint.address).collect();
+        let mut addresses: Vec<Ipv4Addr> = published_endpoints(service)
+            .filter(|endpoint| label(endpoint) == hostname)
+            .map(|endpoint| endpoint.address)
+            .collect();
         addresses.dedup();
         if addresses.is_empty() { Answer::NxDomain } else { self.addresses(addresses) }
     }
@@ -179,10 +226,15 @@ impl Lookup<'_> {
         for ((namespace, name), service) in self.services {
             let service_name = format!("{name}.{namespace}.svc.{}", self.zone.domain);
             match service.kind {
-                ServiceKind::ClusterIp(cluster_ip) if cluster_ip == address => names.push(service_name),
+                ServiceKind::ClusterIp(cluster_ip) if cluster_ip == address => {
+                    names.push(service_name)
+                }
                 ServiceKind::Headless => {
-                    let matching = published_endpoints(service).filter(|endpoint| endpoint.address == address);
-                    names.extend(matching.map(|endpoint| format!("{}.{service_name}", label(endpoint))));
+                    let matching =
+                        published_endpoints(service).filter(|endpoint| endpoint.address == address);
+                    names.extend(
+                        matching.map(|endpoint| format!("{}.{service_name}", label(endpoint))),
+                    );
                 }
                 _ => {}
             }
@@ -193,12 +245,21 @@ impl Lookup<'_> {
         names.dedup();
         // Check the ranges last: Pods on other nodes or from CNI plugins are in neither.
         if names.is_empty() {
-            return if self.zone.services.contains(address) || self.zone.pods.contains(address) { Answer::NxDomain } else { Answer::OutOfZone };
+            return if self.zone.services.contains(address) || self.zone.pods.contains(address) {
+                Answer::NxDomain
+            } else {
+                Answer::OutOfZone
+            };
         }
         if self.kind != RecordType::PTR {
             return Answer::Records(vec![]);
         }
-        Answer::Records(names.iter().filter_map(|name| Some(self.record(RData::PTR(PTR(fqdn(name)?))))).collect())
+        Answer::Records(
+            names
+                .iter()
+                .filter_map(|name| Some(self.record(RData::PTR(PTR(fqdn(name)?)))))
+                .collect(),
+        )
     }
 }
 
@@ -209,7 +270,11 @@ fn published_endpoints(service: &Service) -> impl Iterator<Item = &Endpoint> {
 
 /// Returns the endpoint's DNS label: its hostname or dashed address.
 fn label(endpoint: &Endpoint) -> String {
-    endpoint.hostname.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| endpoint.address.to_string().replace('.', "-"))
+    endpoint
+        .hostname
+        .clone()
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| endpoint.address.to_string().replace('.', "-"))
 }
 
 fn fqdn(text: &str) -> Option<Name> {
@@ -238,8 +303,14 @@ mod tests {
     fn services() -> Services {
         from_json(
             &[
-                service("redis", json!({"clusterIP": "10.96.0.9", "ports": [{"port": 6379, "name": "redis"}]})),
-                service("ring", json!({"clusterIP": "None", "ports": [{"port": 80, "name": "http"}]})),
+                service(
+                    "redis",
+                    json!({"clusterIP": "10.96.0.9", "ports": [{"port": 6379, "name": "redis"}]}),
+                ),
+                service(
+                    "ring",
+                    json!({"clusterIP": "None", "ports": [{"port": 80, "name": "http"}]}),
+                ),
                 service("all", json!({"clusterIP": "None", "publishNotReadyAddresses": true})),
                 service("far", json!({"clusterIP": "None"})),
                 service("idle", json!({"clusterIP": "None"})),
@@ -253,12 +324,28 @@ mod tests {
                         {"addresses": ["10.4.0.2"], "hostname": "job-0"},
                         {"addresses": ["10.4.0.3"], "hostname": "job-1"},
                         {"addresses": ["10.4.0.4"]},
-                        {"addresses": ["10.4.0.5"], "hostname": "job-2", "conditions": {"ready": false}}
+                        {
+                            "addresses": ["10.4.0.5"],
+                            "hostname": "job-2",
+                            "conditions": {"ready": false},
+                        }
                     ]),
                 ),
-                slice("redis", json!([]), json!([{"addresses": ["10.4.0.6"], "hostname": "first"}])),
+                slice(
+                    "redis",
+                    json!([]),
+                    json!([{"addresses": ["10.4.0.6"], "hostname": "first"}]),
+                ),
                 slice("far", json!([]), json!([{"addresses": ["10.4.8.2"], "hostname": "job-3"}])),
-                slice("all", json!([]), json!([{"addresses": ["10.4.0.5"], "hostname": "job-2", "conditions": {"ready": false}}])),
+                slice(
+                    "all",
+                    json!([]),
+                    json!([{
+                        "addresses": ["10.4.0.5"],
+                        "hostname": "job-2",
+                        "conditions": {"ready": false},
+                    }]),
+                ),
             ],
         )
     }
@@ -268,7 +355,8 @@ mod tests {
         query.set_fqdn(true);
         match lookup(&zone(), &services(), &query, kind) {
             Answer::Records(records) => {
-                let mut lines: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
+                let mut lines: Vec<String> =
+                    records.iter().map(|record| record.data.to_string()).collect();
                 lines.sort();
                 lines.join(" | ")
             }
@@ -289,8 +377,16 @@ mod tests {
             ("none.default.svc.cluster.local", RecordType::A, "no name"),
             ("first.redis.default.svc.cluster.local", RecordType::A, "10.4.0.6"),
             ("x.redis.default.svc.cluster.local", RecordType::A, "no name"),
-            ("_redis._tcp.redis.default.svc.cluster.local", RecordType::SRV, "0 100 6379 redis.default.svc.cluster.local."),
-            ("redis.default.svc.cluster.local", RecordType::SRV, "0 100 6379 redis.default.svc.cluster.local."),
+            (
+                "_redis._tcp.redis.default.svc.cluster.local",
+                RecordType::SRV,
+                "0 100 6379 redis.default.svc.cluster.local.",
+            ),
+            (
+                "redis.default.svc.cluster.local",
+                RecordType::SRV,
+                "0 100 6379 redis.default.svc.cluster.local.",
+            ),
             ("_redis._udp.redis.default.svc.cluster.local", RecordType::SRV, "no name"),
             ("_redis._tcp.redis.default.svc.cluster.local", RecordType::A, ""),
             ("ring.default.svc.cluster.local", RecordType::A, "10.4.0.2 | 10.4.0.3 | 10.4.0.4"),
@@ -301,8 +397,9 @@ mod tests {
             (
                 "_http._tcp.ring.default.svc.cluster.local",
                 RecordType::SRV,
-                "0 33 8080 10-4-0-4.ring.default.svc.cluster.local. | 0 33 8080 job-0.ring.default.svc.cluster.local. | \
-                 0 33 8080 job-1.ring.default.svc.cluster.local.",
+                "0 33 8080 10-4-0-4.ring.default.svc.cluster.local. | 0 33 8080 \
+                 job-0.ring.default.svc.cluster.local. | 0 33 8080 \
+                 job-1.ring.default.svc.cluster.local.",
             ),
             ("job-2.all.default.svc.cluster.local", RecordType::A, "10.4.0.5"),
             ("idle.default.svc.cluster.local", RecordType::A, "no name"),
@@ -326,6 +423,9 @@ mod tests {
         for (name, kind, expected) in rows {
             assert_eq!(lookup_text(name, kind), expected, "{name} {kind}");
         }
-        assert!(lookup_text("cluster.local", RecordType::SOA).starts_with("ns.dns.cluster.local. hostmaster.cluster.local. "));
+        assert!(
+            lookup_text("cluster.local", RecordType::SOA)
+                .starts_with("ns.dns.cluster.local. hostmaster.cluster.local. ")
+        );
     }
 }

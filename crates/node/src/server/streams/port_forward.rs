@@ -1,16 +1,20 @@
 //! Forwards client connections to a Pod's ports until the client disconnects or the sandbox is
 //! removed.
 
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use bytes::{Bytes, BytesMut};
 use piecework_runtime::{Duplex, Error, Runtime, bridge_netns};
 use piecework_streaming::{Incoming, Outgoing, PortConnection, PortForward};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf},
+    sync::Semaphore,
+    task::JoinSet,
+    time::timeout,
+};
 
 use crate::limits::{MAX_FORWARDED_CONNECTIONS, PORT_LINGER, STREAM_READ_BYTES};
 
@@ -29,12 +33,17 @@ pub struct Target {
 
 impl Target {
     async fn dial(&self, port: u16) -> Result<Box<dyn Duplex>, Error> {
-        let Some(address) = &self.address else { return self.runtime.dial(&self.sandbox, port).await };
+        let Some(address) = &self.address else {
+            return self.runtime.dial(&self.sandbox, port).await;
+        };
         let Some(ip) = parse_routable_ip(address) else {
-            return Err(Error::Unsupported(format!("the Pod has no routable address (its IP is {address:?})")));
+            return Err(Error::Unsupported(format!(
+                "the Pod has no routable address (its IP is {address:?})"
+            )));
         };
         let socket = bridge_netns::connect(&SocketAddr::new(ip, port).to_string()).await;
-        let socket = socket.map_err(|source| Error::Io { context: format!("connect to {address}"), source })?;
+        let socket = socket
+            .map_err(|source| Error::Io { context: format!("connect to {address}"), source })?;
         let _ = socket.set_nodelay(true);
         Ok(Box::new(socket))
     }
@@ -43,7 +52,9 @@ impl Target {
 /// Parses a Pod IP, rejecting addresses that would reach the host itself.
 fn parse_routable_ip(text: &str) -> Option<IpAddr> {
     let address: IpAddr = text.parse().ok()?;
-    Some(address.to_canonical()).filter(|address| !address.is_loopback() && !address.is_unspecified() && !address.is_multicast())
+    Some(address.to_canonical()).filter(|address| {
+        !address.is_loopback() && !address.is_unspecified() && !address.is_multicast()
+    })
 }
 
 /// Forwards connections until the client disconnects or no more connections are possible.
@@ -82,12 +93,17 @@ pub async fn forward(target: Target, client: PortForward) {
 /// The Pod's sandbox no longer exists.
 struct SandboxGone;
 
-async fn forward_connection(target: Arc<Target>, request: PortConnection) -> Result<(), SandboxGone> {
+async fn forward_connection(
+    target: Arc<Target>,
+    request: PortConnection,
+) -> Result<(), SandboxGone> {
     let PortConnection { port, incoming, outgoing, error, reset } = request;
     let permit = CONNECTION_PERMITS.try_acquire();
     let dialled = match &permit {
         Ok(_) => target.dial(port).await,
-        Err(_) => Err(Error::Failed(format!("the node has reached its limit of {MAX_FORWARDED_CONNECTIONS} forwarded connections"))),
+        Err(_) => Err(Error::Failed(format!(
+            "the node has reached its limit of {MAX_FORWARDED_CONNECTIONS} forwarded connections"
+        ))),
     };
     let sandbox_gone = matches!(dialled, Err(Error::NotFound(_)));
     match dialled {
@@ -98,11 +114,17 @@ async fn forward_connection(target: Arc<Target>, request: PortConnection) -> Res
                 // An error means that the stream ended without a reset, so both directions finish
                 // on their own.
                 Ok(()) = reset => {}
-                () = run_both_directions(from_client(incoming, write), to_client(read, &outgoing)) => {}
+                () = run_both_directions(
+                    from_client(incoming, write),
+                    to_client(read, &outgoing)
+                ) => {}
             }
         }
         Err(cause) => {
-            let text = format!("error forwarding port {port} to pod {}, uid {}: {cause}", target.pod, target.sandbox);
+            let text = format!(
+                "error forwarding port {port} to pod {}, uid {}: {cause}",
+                target.pod, target.sandbox
+            );
             let _ = error.send(Bytes::from(text)).await;
             drop(incoming);
         }
@@ -161,8 +183,14 @@ mod tests {
 
     #[test]
     fn rejects_non_routable_addresses() {
-        let rows =
-            [("10.1.2.3", true), ("", false), ("0.0.0.0", false), ("127.0.0.1", false), ("::ffff:127.0.0.1", false), ("localhost", false)];
+        let rows = [
+            ("10.1.2.3", true),
+            ("", false),
+            ("0.0.0.0", false),
+            ("127.0.0.1", false),
+            ("::ffff:127.0.0.1", false),
+            ("localhost", false),
+        ];
         for (text, expected) in rows {
             assert_eq!(parse_routable_ip(text).is_some(), expected, "{text:?}");
         }
@@ -172,6 +200,11 @@ mod tests {
     async fn connection_ends_on_pod_close_but_not_client_close() {
         run_both_directions(pending(), ready(())).await;
         let response_time = PORT_LINGER * 60;
-        assert!(timeout(response_time / 2, run_both_directions(ready(()), sleep(response_time))).await.is_err(), "the response is still pending");
+        assert!(
+            timeout(response_time / 2, run_both_directions(ready(()), sleep(response_time)))
+                .await
+                .is_err(),
+            "the response is still pending"
+        );
     }
 }

@@ -35,7 +35,11 @@ impl StreamQuery {
                 "error" => parsed.stderr = enabled,
                 "tty" => parsed.tty = enabled,
                 "outside" => parsed.outside = enabled,
-                "port" => parsed.ports.push(value.parse().map_err(|_| format!("port {value:?} is not a number from 1 to 65535"))?),
+                "port" => parsed.ports.push(
+                    value
+                        .parse()
+                        .map_err(|_| format!("port {value:?} is not a number from 1 to 65535"))?,
+                ),
                 _ => {}
             }
         }
@@ -52,13 +56,21 @@ impl StreamQuery {
             return Err("you must specify at least 1 of stdin, stdout, stderr".into());
         }
         // A TTY merges stderr into stdout.
-        Ok(StreamOptions { stdin: self.stdin, stdout: self.stdout, stderr: self.stderr && !self.tty, tty: self.tty })
+        Ok(StreamOptions {
+            stdin: self.stdin,
+            stdout: self.stdout,
+            stderr: self.stderr && !self.tty,
+            tty: self.tty,
+        })
     }
 }
 
 fn decode(text: &str) -> Result<String, String> {
     let spaced = text.replace('+', " ");
-    percent_decode_str(&spaced).decode_utf8().map(|text| text.into_owned()).map_err(|_| format!("{text:?} is not UTF-8"))
+    percent_decode_str(&spaced)
+        .decode_utf8()
+        .map(|text| text.into_owned())
+        .map_err(|_| format!("{text:?} is not UTF-8"))
 }
 
 #[cfg(test)]
@@ -68,11 +80,21 @@ mod tests {
 
     #[test]
     fn parses_queries() {
-        let parsed = StreamQuery::parse(Some("command=sh&command=-c&command=echo+%22a%26b%22&input=1&output=1&error=1&tty=0&x=y")).unwrap();
+        let parsed = StreamQuery::parse(Some(
+            "command=sh&command=-c&command=echo+%22a%26b%22&input=1&output=1&error=1&tty=0&x=y",
+        ))
+        .unwrap();
         assert_eq!(parsed.command, ["sh", "-c", "echo \"a&b\""]);
-        assert_eq!(parsed.streams().unwrap(), StreamOptions { stdin: true, stdout: true, stderr: true, tty: false });
-        let terminal = StreamQuery::parse(Some("command=sh&output=true&error=true&tty=true")).unwrap();
-        assert_eq!(terminal.streams().unwrap(), StreamOptions { stdin: false, stdout: true, stderr: false, tty: true });
+        assert_eq!(
+            parsed.streams().unwrap(),
+            StreamOptions { stdin: true, stdout: true, stderr: true, tty: false }
+        );
+        let terminal =
+            StreamQuery::parse(Some("command=sh&output=true&error=true&tty=true")).unwrap();
+        assert_eq!(
+            terminal.streams().unwrap(),
+            StreamOptions { stdin: false, stdout: true, stderr: false, tty: true }
+        );
         assert_eq!(StreamQuery::parse(Some("port=80&port=443")).unwrap().ports, [80, 443]);
         for invalid in ["port=x", "port=70000", "port=", "command=%FF"] {
             assert!(StreamQuery::parse(Some(invalid)).is_err(), "{invalid}");

@@ -8,10 +8,14 @@ use std::future::pending;
 use bytes::BytesMut;
 use futures::future::OptionFuture;
 use piecework_runtime::{Input, Output, Process, Terminal};
-use piecework_streaming::{Incoming, StatusSender, Outcome, Outgoing, RemoteCommand, ResizeReceiver};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
-use tokio::time::sleep;
+use piecework_streaming::{
+    Incoming, Outcome, Outgoing, RemoteCommand, ResizeReceiver, StatusSender,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::watch,
+    time::sleep,
+};
 
 use crate::limits::{EXEC_OUTPUT_GRACE, STDIN_DRAIN_TIMEOUT, STREAM_READ_BYTES};
 
@@ -30,19 +34,27 @@ pub enum OnDisconnect {
 
 /// Relays until the process exits and its status is sent, or until the client has disconnected and
 /// its input is delivered.
-pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>, on_disconnect: OnDisconnect) {
+pub async fn relay(
+    client: RemoteCommand,
+    process: Process,
+    command: Vec<String>,
+    on_disconnect: OnDisconnect,
+) {
     let RemoteCommand { stdin, stdout, stderr, resize, status: status_stream } = client;
     let Process { stdin: input, stdout: output, stderr: errors, terminal, mut exit } = process;
     // Dropping the TTY sends a hangup to an exec process.
     let hangs_up = terminal.is_some() && on_disconnect == OnDisconnect::KeepRunning;
-    let ends_with_input = on_disconnect == OnDisconnect::DetachAfterInput && stdin.is_some() && input.is_some();
+    let ends_with_input =
+        on_disconnect == OnDisconnect::DetachAfterInput && stdin.is_some() && input.is_some();
     let mut input = Some(Box::pin(copy_in(stdin, input)));
     let mut sizes = Box::pin(async {
         apply_resizes(resize, terminal).await;
         pending::<()>().await;
     });
     let (exited, has_exited) = watch::channel(false);
-    let mut outputs = Some(Box::pin(async { tokio::join!(copy_out(output, stdout, &has_exited), copy_out(errors, stderr, &has_exited)) }));
+    let mut outputs = Some(Box::pin(async {
+        tokio::join!(copy_out(output, stdout, &has_exited), copy_out(errors, stderr, &has_exited))
+    }));
     let mut disconnected = Box::pin(status_stream.disconnected());
     let disconnect = status_stream.disconnected();
     let mut drain_timeout = Box::pin(async {
@@ -164,8 +176,10 @@ async fn apply_resizes(sizes: Option<ResizeReceiver>, terminal: Option<Box<dyn T
 mod tests {
     #![allow(clippy::unwrap_used)]
     use bytes::Bytes;
-    use piecework_streaming::spdy::{Encoder, Frame, Headers};
-    use piecework_streaming::{Protocol, StreamOptions};
+    use piecework_streaming::{
+        Protocol, StreamOptions,
+        spdy::{Encoder, Frame, Headers},
+    };
 
     use super::*;
 
@@ -173,7 +187,12 @@ mod tests {
     async fn delivers_input_after_disconnect_then_returns() {
         for on_disconnect in [OnDisconnect::Detach, OnDisconnect::KeepRunning] {
             let (_, command) = send_input(false).await;
-            tokio::time::timeout(std::time::Duration::from_secs(3600), relay_to_endless_process(command, on_disconnect)).await.unwrap();
+            tokio::time::timeout(
+                std::time::Duration::from_secs(3600),
+                relay_to_endless_process(command, on_disconnect),
+            )
+            .await
+            .unwrap();
         }
     }
 
@@ -181,8 +200,19 @@ mod tests {
     async fn unread_input_times_out() {
         let (_, command) = send_input(false).await;
         let (input, _process_end) = tokio::io::duplex(10);
-        let process = Process { stdin: Some(Box::new(input)), stdout: None, stderr: None, terminal: None, exit: Box::pin(pending()) };
-        tokio::time::timeout(2 * STDIN_DRAIN_TIMEOUT, relay(command, process, Vec::new(), OnDisconnect::KeepRunning)).await.unwrap();
+        let process = Process {
+            stdin: Some(Box::new(input)),
+            stdout: None,
+            stderr: None,
+            terminal: None,
+            exit: Box::pin(pending()),
+        };
+        tokio::time::timeout(
+            2 * STDIN_DRAIN_TIMEOUT,
+            relay(command, process, Vec::new(), OnDisconnect::KeepRunning),
+        )
+        .await
+        .unwrap();
     }
 
     /// GitLab Runner sends each build stage this way and waits for the response before continuing.
@@ -195,7 +225,12 @@ mod tests {
                 assert!(client.read_buf(&mut response).await.unwrap() > 0, "{response:?}");
             }
         };
-        let both = async { tokio::join!(relay_to_endless_process(command, OnDisconnect::DetachAfterInput), response) };
+        let both = async {
+            tokio::join!(
+                relay_to_endless_process(command, OnDisconnect::DetachAfterInput),
+                response
+            )
+        };
         tokio::time::timeout(std::time::Duration::from_secs(3600), both).await.unwrap();
     }
 
@@ -206,7 +241,10 @@ mod tests {
             let headers = Headers(vec![("streamtype".into(), kind.into())]);
             encoder.write(&Frame::SynStream { stream, headers, last: false }, &mut sent);
         }
-        encoder.write(&Frame::Data { stream: 3, bytes: Bytes::from(vec![7; 200_000]), last }, &mut sent);
+        encoder.write(
+            &Frame::Data { stream: 3, bytes: Bytes::from(vec![7; 200_000]), last },
+            &mut sent,
+        );
         client.write_all(&sent).await.unwrap();
         let streams = StreamOptions { stdin: true, stdout: false, stderr: false, tty: false };
         (client, RemoteCommand::open(server, Protocol::SpdyCommand, streams).await.unwrap())
@@ -214,9 +252,18 @@ mod tests {
 
     async fn relay_to_endless_process(command: RemoteCommand, on_disconnect: OnDisconnect) {
         let (input, mut process_end) = tokio::io::duplex(10);
-        let process = Process { stdin: Some(Box::new(input)), stdout: None, stderr: None, terminal: None, exit: Box::pin(pending()) };
+        let process = Process {
+            stdin: Some(Box::new(input)),
+            stdout: None,
+            stderr: None,
+            terminal: None,
+            exit: Box::pin(pending()),
+        };
         let mut read = Vec::new();
-        let ((), count) = tokio::join!(relay(command, process, Vec::new(), on_disconnect), process_end.read_to_end(&mut read));
+        let ((), count) = tokio::join!(
+            relay(command, process, Vec::new(), on_disconnect),
+            process_end.read_to_end(&mut read)
+        );
         assert_eq!(count.unwrap(), 200_000);
     }
 }

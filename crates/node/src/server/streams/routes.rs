@@ -3,26 +3,34 @@
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::{Path, Request, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::{
+    Router,
+    extract::{Path, Request, State},
+    http::{HeaderMap, HeaderValue, StatusCode},
+    response::{IntoResponse, Response},
+    routing::get,
+};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::ExecSpec;
-use piecework_streaming::negotiation::ACCEPTED_STREAM_PROTOCOL_VERSIONS;
-use piecework_streaming::port_forward::check_ports;
-use piecework_streaming::{Negotiated, Outcome, PortForward, Protocol, Purpose, NegotiationError, RemoteCommand, StreamOptions, negotiate};
+use piecework_streaming::{
+    Negotiated, NegotiationError, Outcome, PortForward, Protocol, Purpose, RemoteCommand,
+    StreamOptions, negotiate, negotiation::ACCEPTED_STREAM_PROTOCOL_VERSIONS,
+    port_forward::check_ports,
+};
 use serde::Deserialize;
 
-use super::port_forward::{self, Target};
-use super::query::StreamQuery;
-use super::relay::{OnDisconnect, relay};
-use crate::pod::spec;
-use crate::resolve::container::container_id;
-use crate::server::state::{ServerState, list_attempts, is_reported_terminated};
+use super::{
+    port_forward::{self, Target},
+    query::StreamQuery,
+    relay::{OnDisconnect, relay},
+};
+use crate::{
+    pod::spec,
+    resolve::container::container_id,
+    server::state::{ServerState, is_reported_terminated, list_attempts},
+};
 
 /// Builds the routes at the kubelet's paths. The Pod UID segment is optional.
 pub fn router(state: ServerState) -> Router {
@@ -59,7 +67,9 @@ fn rejection_response(rejection: NegotiationError) -> Response {
 }
 
 async fn find_pod(state: &ServerState, params: &PathParams) -> Result<Arc<Pod>, NegotiationError> {
-    let missing = || reject(404, format!("pod {:?} not found", format!("{}/{}", params.namespace, params.pod)));
+    let missing = || {
+        reject(404, format!("pod {:?} not found", format!("{}/{}", params.namespace, params.pod)))
+    };
     let pod = state.pod(&params.namespace, &params.pod).await.ok_or_else(missing)?;
     match &params.uid {
         Some(uid) if pod.metadata.uid.as_ref() != Some(uid) => Err(missing()),
@@ -68,20 +78,33 @@ async fn find_pod(state: &ServerState, params: &PathParams) -> Result<Arc<Pod>, 
 }
 
 /// Returns the ID of the container's running attempt, or a 404 with the message `missing`.
-async fn find_running_container(state: &ServerState, pod: &Pod, container: &str, missing: String) -> Result<String, NegotiationError> {
+async fn find_running_container(
+    state: &ServerState,
+    pod: &Pod,
+    container: &str,
+    missing: String,
+) -> Result<String, NegotiationError> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     if !spec::has_container(pod, container) {
         return Err(reject(400, format!("container {container} is not valid for pod {name}")));
     }
     let attempts = list_attempts(&state.context.paths.container_logs(pod, container)).await;
-    let newest = attempts.last().map(|newest| container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, *newest));
+    let newest = attempts.last().map(|newest| {
+        container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, *newest)
+    });
     newest.filter(|id| !is_reported_terminated(pod, id)).ok_or_else(|| reject(404, missing))
 }
 
 /// Negotiates the stream protocol and takes the request's upgrade handle.
-fn negotiate_upgrade(purpose: Purpose, request: &mut Request) -> Result<(Negotiated, OnUpgrade), NegotiationError> {
+fn negotiate_upgrade(
+    purpose: Purpose,
+    request: &mut Request,
+) -> Result<(Negotiated, OnUpgrade), NegotiationError> {
     let negotiated = negotiate(purpose, request.headers())?;
-    let upgrade = request.extensions_mut().remove::<OnUpgrade>().ok_or_else(|| reject(400, "this connection cannot be upgraded"))?;
+    let upgrade = request
+        .extensions_mut()
+        .remove::<OnUpgrade>()
+        .ok_or_else(|| reject(400, "this connection cannot be upgraded"))?;
     Ok((negotiated, upgrade))
 }
 
@@ -89,7 +112,11 @@ fn switch_protocols(headers: HeaderMap) -> Response {
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
-async fn exec(State(state): State<ServerState>, Path(params): Path<PathParams>, mut request: Request) -> Response {
+async fn exec(
+    State(state): State<ServerState>,
+    Path(params): Path<PathParams>,
+    mut request: Request,
+) -> Response {
     match prepare_exec(&state, &params, &mut request).await {
         Ok((negotiated, session)) => {
             tokio::spawn(session.run(negotiated.protocol, state));
@@ -106,14 +133,25 @@ struct Exec {
     query: StreamQuery,
 }
 
-async fn prepare_exec(state: &ServerState, params: &PathParams, request: &mut Request) -> Result<(Negotiated, Exec), NegotiationError> {
+async fn prepare_exec(
+    state: &ServerState,
+    params: &PathParams,
+    request: &mut Request,
+) -> Result<(Negotiated, Exec), NegotiationError> {
     let pod = find_pod(state, params).await?;
-    let query = StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    let query =
+        StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
     if query.command.is_empty() {
         return Err(reject(400, "you must specify at least 1 command"));
     }
     query.streams().map_err(|message| reject(400, message))?;
-    let container = find_running_container(state, &pod, &params.container, format!("container not found ({:?})", params.container)).await?;
+    let container = find_running_container(
+        state,
+        &pod,
+        &params.container,
+        format!("container not found ({:?})", params.container),
+    )
+    .await?;
     let (negotiated, upgrade) = negotiate_upgrade(Purpose::Command, request)?;
     Ok((negotiated, Exec { upgrade, container, query }))
 }
@@ -122,18 +160,33 @@ impl Exec {
     async fn run(self, protocol: Protocol, state: ServerState) {
         let Ok(streams) = self.query.streams() else { return };
         let Some(client) = open(self.upgrade, protocol, streams).await else { return };
-        let spec = ExecSpec { args: self.query.command.clone(), stdin: streams.stdin, tty: streams.tty, ..ExecSpec::default() };
+        let spec = ExecSpec {
+            args: self.query.command.clone(),
+            stdin: streams.stdin,
+            tty: streams.tty,
+            ..ExecSpec::default()
+        };
         match state.context.runtime.exec(&self.container, &spec).await {
-            Ok(process) => relay(client, process, self.query.command, OnDisconnect::KeepRunning).await,
+            Ok(process) => {
+                relay(client, process, self.query.command, OnDisconnect::KeepRunning).await
+            }
             Err(error) => {
                 let RemoteCommand { status, .. } = client;
-                status.finish(&Outcome::Failed(format!("error executing command in container: {error}"))).await;
+                status
+                    .finish(&Outcome::Failed(format!(
+                        "error executing command in container: {error}"
+                    )))
+                    .await;
             }
         }
     }
 }
 
-async fn attach(State(state): State<ServerState>, Path(params): Path<PathParams>, mut request: Request) -> Response {
+async fn attach(
+    State(state): State<ServerState>,
+    Path(params): Path<PathParams>,
+    mut request: Request,
+) -> Response {
     match prepare_attach(&state, &params, &mut request).await {
         Ok((negotiated, session)) => {
             tokio::spawn(session.run(negotiated.protocol, state));
@@ -151,20 +204,44 @@ struct Attach {
     on_disconnect: OnDisconnect,
 }
 
-async fn prepare_attach(state: &ServerState, params: &PathParams, request: &mut Request) -> Result<(Negotiated, Attach), NegotiationError> {
+async fn prepare_attach(
+    state: &ServerState,
+    params: &PathParams,
+    request: &mut Request,
+) -> Result<(Negotiated, Attach), NegotiationError> {
     let pod = find_pod(state, params).await?;
-    let query = StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    let query =
+        StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
     let streams = query.streams().map_err(|message| reject(400, message))?;
-    let missing = format!("container {} not found in pod {}_{}", params.container, params.pod, params.namespace);
+    let missing = format!(
+        "container {} not found in pod {}_{}",
+        params.container, params.pod, params.namespace
+    );
     let container = find_running_container(state, &pod, &params.container, missing).await?;
     let (negotiated, upgrade) = negotiate_upgrade(Purpose::Command, request)?;
     // Without a TTY this matches both containerd and CRI-O. With one they differ, and a client that
     // reads output stays attached.
     let container_spec = spec::find_container(&pod, &params.container);
-    let may_stay = streams.tty || container_spec.is_none_or(|container| container.stdin_once == Some(true) || container.tty == Some(true));
+    let may_stay = streams.tty
+        || container_spec.is_none_or(|container| {
+            container.stdin_once == Some(true) || container.tty == Some(true)
+        });
     // If the runtime detaches on its own, only it knows when all input has been delivered.
-    let stays = may_stay && (streams.stdout || streams.stderr) || state.context.runtime.detaches_after_input();
-    Ok((negotiated, Attach { upgrade, container, streams, on_disconnect: if stays { OnDisconnect::Detach } else { OnDisconnect::DetachAfterInput } }))
+    let stays = may_stay && (streams.stdout || streams.stderr)
+        || state.context.runtime.detaches_after_input();
+    Ok((
+        negotiated,
+        Attach {
+            upgrade,
+            container,
+            streams,
+            on_disconnect: if stays {
+                OnDisconnect::Detach
+            } else {
+                OnDisconnect::DetachAfterInput
+            },
+        },
+    ))
 }
 
 impl Attach {
@@ -174,13 +251,19 @@ impl Attach {
             Ok(process) => relay(client, process, Vec::new(), self.on_disconnect).await,
             Err(error) => {
                 let RemoteCommand { status, .. } = client;
-                status.finish(&Outcome::Failed(format!("error attaching to container: {error}"))).await;
+                status
+                    .finish(&Outcome::Failed(format!("error attaching to container: {error}")))
+                    .await;
             }
         }
     }
 }
 
-async fn open(upgrade: OnUpgrade, protocol: Protocol, streams: StreamOptions) -> Option<RemoteCommand> {
+async fn open(
+    upgrade: OnUpgrade,
+    protocol: Protocol,
+    streams: StreamOptions,
+) -> Option<RemoteCommand> {
     let socket = match upgrade.await {
         Ok(socket) => TokioIo::new(socket),
         Err(error) => {
@@ -197,7 +280,11 @@ async fn open(upgrade: OnUpgrade, protocol: Protocol, streams: StreamOptions) ->
     }
 }
 
-async fn port_forward(State(state): State<ServerState>, Path(params): Path<PathParams>, mut request: Request) -> Response {
+async fn port_forward(
+    State(state): State<ServerState>,
+    Path(params): Path<PathParams>,
+    mut request: Request,
+) -> Response {
     match prepare_forward(&state, &params, &mut request).await {
         Ok((negotiated, session)) => {
             tokio::spawn(session.run(negotiated.protocol));
@@ -214,9 +301,14 @@ struct Forward {
     ports: Vec<u16>,
 }
 
-async fn prepare_forward(state: &ServerState, params: &PathParams, request: &mut Request) -> Result<(Negotiated, Forward), NegotiationError> {
+async fn prepare_forward(
+    state: &ServerState,
+    params: &PathParams,
+    request: &mut Request,
+) -> Result<(Negotiated, Forward), NegotiationError> {
     let pod = find_pod(state, params).await?;
-    let query = StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    let query =
+        StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
     let (negotiated, upgrade) = negotiate_upgrade(Purpose::PortForward, request)?;
     if matches!(negotiated.protocol, Protocol::WebSocketPorts(_)) {
         check_ports(&query.ports).map_err(|error| reject(400, error.to_string()))?;
@@ -225,7 +317,9 @@ async fn prepare_forward(state: &ServerState, params: &PathParams, request: &mut
         runtime: Arc::clone(&state.context.runtime),
         sandbox: pod.metadata.uid.clone().unwrap_or_default(),
         pod: format!("{}_{}", params.pod, params.namespace),
-        address: query.outside.then(|| pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or_default()),
+        address: query.outside.then(|| {
+            pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or_default()
+        }),
     };
     Ok((negotiated, Forward { upgrade, target, ports: query.ports }))
 }
@@ -233,10 +327,12 @@ async fn prepare_forward(state: &ServerState, params: &PathParams, request: &mut
 impl Forward {
     async fn run(self, protocol: Protocol) {
         match self.upgrade.await {
-            Ok(socket) => match PortForward::open(TokioIo::new(socket), protocol, &self.ports).await {
-                Ok(client) => port_forward::forward(self.target, client).await,
-                Err(error) => tracing::debug!(%error, "failed to open port-forward streams"),
-            },
+            Ok(socket) => {
+                match PortForward::open(TokioIo::new(socket), protocol, &self.ports).await {
+                    Ok(client) => port_forward::forward(self.target, client).await,
+                    Err(error) => tracing::debug!(%error, "failed to open port-forward streams"),
+                }
+            }
             Err(error) => tracing::debug!(%error, "failed to upgrade connection"),
         }
     }
@@ -251,8 +347,22 @@ mod tests {
 
     #[test]
     fn detects_terminated_attempts_in_status() {
-        let terminated = |id: &str| json!({"terminated": {"exitCode": 0, "containerID": format!("piecework://{id}")}});
-        let status = |name: &str, state: Value, last: Value| json!({"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": last});
+        let terminated = |id: &str| {
+            json!({
+                "terminated": {"exitCode": 0, "containerID": format!("piecework://{id}")},
+            })
+        };
+        let status = |name: &str, state: Value, last: Value| {
+            json!({
+                "name": name,
+                "image": "",
+                "imageID": "",
+                "ready": false,
+                "restartCount": 0,
+                "state": state,
+                "lastState": last,
+            })
+        };
         let pod: Pod = piecework_codec::from_value(json!({"status": {
             "initContainerStatuses": [status("i", terminated("u_i_0"), json!({}))],
             "containerStatuses": [status("a", json!({"running": {}}), terminated("u_a_0"))],

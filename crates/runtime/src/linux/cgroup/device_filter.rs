@@ -20,13 +20,17 @@ use crate::{
 /// it.
 pub fn load() -> Option<&'static OwnedFd> {
     static LOADED: OnceLock<Option<OwnedFd>> = OnceLock::new();
-    LOADED.get_or_init(|| bpf::load_device_program(&compile(&confinement::device_rules())).ok()).as_ref()
+    LOADED
+        .get_or_init(|| bpf::load_device_program(&compile(&confinement::device_rules())).ok())
+        .as_ref()
 }
 
 /// Attaches the filter to a new cgroup. Returns whether it succeeded.
 pub fn attach(cgroup: &Path) -> bool {
     let Some(program) = load() else { return false };
-    File::open(cgroup).and_then(|cgroup| bpf::attach_device_program(program.as_fd(), cgroup.as_fd())).is_ok()
+    File::open(cgroup)
+        .and_then(|cgroup| bpf::attach_device_program(program.as_fd(), cgroup.as_fd()))
+        .is_ok()
 }
 
 // Opcodes.
@@ -47,24 +51,37 @@ const SCRATCH: u8 = 5;
 
 /// Encodes one instruction for a little-endian host.
 fn encode(code: u8, dst: u8, src: u8, offset: u16, value: u32) -> u64 {
-    u64::from(code) | (u64::from(dst) << 8) | (u64::from(src) << 12) | (u64::from(offset) << 16) | (u64::from(value) << 32)
+    u64::from(code)
+        | (u64::from(dst) << 8)
+        | (u64::from(src) << 12)
+        | (u64::from(offset) << 16)
+        | (u64::from(value) << 32)
 }
 
 /// Builds a program that returns 1 if a single rule allows all of the requested access, otherwise
 /// 0.
 fn compile(rules: &[DeviceRule]) -> Vec<u64> {
     let verdict = |allowed| [encode(MOV_IMM, VERDICT, 0, 0, allowed), encode(EXIT, 0, 0, 0, 0)];
-    let mut program = vec![encode(LOAD_WORD, ACCESS, CONTEXT, 0, 0), encode(LOAD_WORD, MAJOR, CONTEXT, 4, 0), encode(LOAD_WORD, MINOR, CONTEXT, 8, 0)];
+    let mut program = vec![
+        encode(LOAD_WORD, ACCESS, CONTEXT, 0, 0),
+        encode(LOAD_WORD, MAJOR, CONTEXT, 4, 0),
+        encode(LOAD_WORD, MINOR, CONTEXT, 8, 0),
+    ];
     for rule in rules {
         // The low 16 bits hold the device type and the high 16 bits the access. Masking out the
         // allowed access must leave only the type.
         let kind = if rule.kind == 'b' { 1 } else { 2 };
         let bits = [('m', 1u32 << 16), ('r', 2 << 16), ('w', 4 << 16)];
-        let allowed: u32 = bits.iter().filter(|(letter, _)| rule.access.contains(*letter)).map(|(_, bit)| bit).sum();
+        let allowed: u32 = bits
+            .iter()
+            .filter(|(letter, _)| rule.access.contains(*letter))
+            .map(|(_, bit)| bit)
+            .sum();
         let mut conditions = vec![(SCRATCH, kind)];
         conditions.extend(rule.major.map(|major| (MAJOR, major)));
         conditions.extend(rule.minor.map(|minor| (MINOR, minor)));
-        program.extend([encode(MOV_REG, SCRATCH, ACCESS, 0, 0), encode(AND, SCRATCH, 0, 0, !allowed)]);
+        program
+            .extend([encode(MOV_REG, SCRATCH, ACCESS, 0, 0), encode(AND, SCRATCH, 0, 0, !allowed)]);
         for (index, (register, value)) in conditions.iter().enumerate() {
             // Jump over the remaining conditions and the two verdict instructions to the next rule.
             let skipped = conditions.len() - index - 1 + 2;
@@ -128,7 +145,11 @@ mod tests {
             ("unknown access bit", 2, 1, 3, 8, false),
         ];
         for (label, kind, major, minor, access, allowed) in rows {
-            assert_eq!(evaluate(&program, [(access << 16) | kind, major, minor]), u64::from(allowed), "{label}");
+            assert_eq!(
+                evaluate(&program, [(access << 16) | kind, major, minor]),
+                u64::from(allowed),
+                "{label}"
+            );
         }
         assert_eq!(evaluate(&super::compile(&[]), [2, 1, 3]), 0, "nothing is allowed by default");
     }

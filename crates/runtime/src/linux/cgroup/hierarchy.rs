@@ -43,7 +43,9 @@ pub fn detect() -> Result<Layout, Error> {
         layout if rootless::is_active() => Ok(layout.map_or(Layout::Absent, restrict_to_delegated)),
         Some(layout) => Ok(drop_read_only_hierarchies(layout)),
         None => Err(Error::Unsupported(
-            "no cgroup filesystem is mounted: mount cgroup2 at /sys/fs/cgroup so that container limits can be enforced".into(),
+            "no cgroup filesystem is mounted: mount cgroup2 at /sys/fs/cgroup so that container \
+             limits can be enforced"
+                .into(),
         )),
     }
 }
@@ -53,8 +55,11 @@ pub fn detect() -> Result<Layout, Error> {
 fn drop_read_only_hierarchies(layout: Layout) -> Layout {
     match layout {
         Layout::V1 { mut controllers } => {
-            let writable = |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
-            controllers.retain(|name, root| cgroup::is_per_container(name) || name == "devices" || writable(root));
+            let writable =
+                |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
+            controllers.retain(|name, root| {
+                cgroup::is_per_container(name) || name == "devices" || writable(root)
+            });
             Layout::V1 { controllers }
         }
         layout => layout,
@@ -64,18 +69,27 @@ fn drop_read_only_hierarchies(layout: Layout) -> Layout {
 /// Restricts the layout to the subtree delegated to this process or its user, if any, for rootless
 /// mode.
 fn restrict_to_delegated(layout: Layout) -> Layout {
-    let is_writable = |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
+    let is_writable =
+        |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
     match layout {
         Layout::V2 { root } => {
             let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let directory = v2::delegation_root(&root, cgroup::original_v2_path(&memberships), |directory| is_writable(directory) && is_writable(&directory.join(CGROUP_PROCS)));
+            let directory =
+                v2::delegation_root(&root, cgroup::original_v2_path(&memberships), |directory| {
+                    is_writable(directory) && is_writable(&directory.join(CGROUP_PROCS))
+                });
             directory.map_or(Layout::Absent, |root| Layout::V2 { root })
         }
         Layout::V1 { mut controllers } => {
             let total = controllers.keys().filter(|name| cgroup::is_per_container(name)).count();
             controllers.retain(|_, root| is_writable(root));
-            let remaining = controllers.keys().filter(|name| cgroup::is_per_container(name)).count();
-            if total > 0 && remaining == total { Layout::V1 { controllers } } else { Layout::Absent }
+            let remaining =
+                controllers.keys().filter(|name| cgroup::is_per_container(name)).count();
+            if total > 0 && remaining == total {
+                Layout::V1 { controllers }
+            } else {
+                Layout::Absent
+            }
         }
         Layout::Absent => Layout::Absent,
     }
@@ -142,13 +156,21 @@ pub fn disable_release_agent(layout: &Layout, path: &str) {
 /// # Errors
 ///
 /// Fails if a cgroup cannot be created or its cpuset cannot be initialized.
-pub fn create_for(layout: &Layout, path: &str, include: impl Fn(&str) -> bool) -> Result<(), Error> {
+pub fn create_for(
+    layout: &Layout,
+    path: &str,
+    include: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
     match layout {
         Layout::Absent => {}
         Layout::V2 { root } => v2::create(root, &root.join(path.trim_start_matches('/')))?,
         Layout::V1 { controllers } => {
             for (name, root) in controllers.iter().filter(|(name, _)| include(name)) {
-                create_with_parents(root, &root.join(path.trim_start_matches('/')), name == "cpuset")?;
+                create_with_parents(
+                    root,
+                    &root.join(path.trim_start_matches('/')),
+                    name == "cpuset",
+                )?;
             }
         }
     }
@@ -174,7 +196,9 @@ fn create_with_parents(root: &Path, directory: &Path, cpuset: bool) -> Result<()
 
 pub(crate) fn create_directory(path: &Path) -> Result<(), Error> {
     match fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error).context(|| format!("create cgroup {}", path.display())),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(error).context(|| format!("create cgroup {}", path.display()))
+        }
         _ => Ok(()),
     }
 }
@@ -209,8 +233,13 @@ fn inherit_cpuset(root: &Path, directory: &Path) -> Result<(), Error> {
 /// # Errors
 ///
 /// Fails if the cgroup cannot be opened.
-pub fn open_clone_target<'a>(layout: &Layout, path: impl Fn(&str) -> Option<&'a str>) -> Result<Option<File>, Error> {
-    let (Some(root), Some(path)) = (layout.unified_root(), path(cgroup::UNIFIED)) else { return Ok(None) };
+pub fn open_clone_target<'a>(
+    layout: &Layout,
+    path: impl Fn(&str) -> Option<&'a str>,
+) -> Result<Option<File>, Error> {
+    let (Some(root), Some(path)) = (layout.unified_root(), path(cgroup::UNIFIED)) else {
+        return Ok(None);
+    };
     let directory = root.join(path.trim_start_matches('/'));
     File::open(&directory).map(Some).context(|| format!("open cgroup {}", directory.display()))
 }
@@ -261,8 +290,12 @@ pub fn restrict_devices(layout: &Layout, path: &str) -> Result<bool, Error> {
 
 /// Returns the `(file, rule)` writes that turn the allowlist `list` into `rules`.
 fn device_changes<'a>(list: &'a str, rules: &'a [String]) -> Vec<(&'static str, &'a str)> {
-    let denied = list.lines().filter(|line| !rules.iter().any(|rule| rule == line)).map(|line| ("devices.deny", line));
-    let allowed = rules.iter().map(String::as_str).filter(|rule| !list.lines().any(|line| line == *rule));
+    let denied = list
+        .lines()
+        .filter(|line| !rules.iter().any(|rule| rule == line))
+        .map(|line| ("devices.deny", line));
+    let allowed =
+        rules.iter().map(String::as_str).filter(|rule| !list.lines().any(|line| line == *rule));
     denied.chain(allowed.map(|rule| ("devices.allow", rule))).collect()
 }
 
@@ -271,7 +304,12 @@ fn device_changes<'a>(list: &'a str, rules: &'a [String]) -> Vec<(&'static str, 
 /// # Errors
 ///
 /// Fails if a write fails or, when running as root, a required controller is missing.
-pub fn apply_limits(layout: &Layout, path: &str, resources: &Resources, leaf: bool) -> Result<(), Error> {
+pub fn apply_limits(
+    layout: &Layout,
+    path: &str,
+    resources: &Resources,
+    leaf: bool,
+) -> Result<(), Error> {
     for limit in layout.limit_files(resources, leaf) {
         if let Some(directory) = layout.directory(limit.controller, path) {
             let file = directory.join(limit.file);
@@ -287,7 +325,8 @@ pub fn apply_limits(layout: &Layout, path: &str, resources: &Resources, leaf: bo
         // In rootless mode, `missing_controller` reports controllers that are not delegated.
         if !limit.optional && !rootless::is_active() {
             return Err(Error::Unsupported(format!(
-                "no {} cgroup controller is available to Pods, but {} requires it: enable it or remove the limit",
+                "no {} cgroup controller is available to Pods, but {} requires it: enable it or \
+                 remove the limit",
                 limit.controller, limit.file
             )));
         }
@@ -300,11 +339,20 @@ pub fn apply_limits(layout: &Layout, path: &str, resources: &Resources, leaf: bo
 /// # Errors
 ///
 /// See [`apply_limits`].
-pub fn apply_sandbox_limits(layout: &Layout, path: &str, resources: &Resources) -> Result<(), Error> {
+pub fn apply_sandbox_limits(
+    layout: &Layout,
+    path: &str,
+    resources: &Resources,
+) -> Result<(), Error> {
     static POD_PIDS_LIMIT: LazyLock<Option<i64>> = LazyLock::new(pids::pod_limit);
     if let Some((top, _)) = path.rsplit_once('/') {
         // Best effort, since the Pod did not request this limit.
-        let _ = apply_limits(layout, top, &Resources { pids_limit: *POD_PIDS_LIMIT, ..Resources::default() }, false);
+        let _ = apply_limits(
+            layout,
+            top,
+            &Resources { pids_limit: *POD_PIDS_LIMIT, ..Resources::default() },
+            false,
+        );
     }
     apply_limits(layout, path, resources, false)
 }
@@ -313,19 +361,29 @@ pub fn apply_sandbox_limits(layout: &Layout, path: &str, resources: &Resources) 
 pub fn missing_controller(layout: &Layout, resources: &Resources) -> Option<&'static str> {
     let available = match layout {
         Layout::Absent => String::new(),
-        Layout::V2 { root } if rootless::is_active() => fs::read_to_string(root.join(v2::SUBTREE_CONTROL)).unwrap_or_default(),
+        Layout::V2 { root } if rootless::is_active() => {
+            fs::read_to_string(root.join(v2::SUBTREE_CONTROL)).unwrap_or_default()
+        }
         _ => return None,
     };
     let requested = [
         ("memory", resources.memory_limit_bytes.is_some_and(|limit| limit > 0)),
         ("cpu", resources.cpu_quota_micros.is_some_and(|quota| quota > 0)),
     ];
-    requested.into_iter().find(|(name, requested)| *requested && !available.split_whitespace().any(|available| available == *name)).map(|(name, _)| name)
+    requested
+        .into_iter()
+        .find(|(name, requested)| {
+            *requested && !available.split_whitespace().any(|available| available == *name)
+        })
+        .map(|(name, _)| name)
 }
 
 /// Returns the cgroup's OOM kill count.
 pub fn oom_kills(layout: &Layout, path: &str) -> u64 {
-    layout.oom_file(path).and_then(|file| fs::read_to_string(file).ok()).map_or(0, |content| cgroup::parse_oom_kills(&content))
+    layout
+        .oom_file(path)
+        .and_then(|file| fs::read_to_string(file).ok())
+        .map_or(0, |content| cgroup::parse_oom_kills(&content))
 }
 
 /// Kills all processes in the cgroup and its descendants, and waits for them to exit.
@@ -337,7 +395,8 @@ pub fn kill(layout: &Layout, path: &str) -> Result<(), Error> {
     for _ in 0..MAX_KILL_ROUNDS {
         let Some(pidfds) = send_sigkill(layout, path)? else { return Ok(()) };
         for pidfd in &pidfds {
-            process::wait_exit_blocking(pidfd.as_fd(), KILL_TIMEOUT_MS).context(|| format!("wait for processes of cgroup {path}"))?;
+            process::wait_exit_blocking(pidfd.as_fd(), KILL_TIMEOUT_MS)
+                .context(|| format!("wait for processes of cgroup {path}"))?;
         }
     }
     Err(Error::Failed(format!("failed to kill all processes in cgroup {path}")))
@@ -359,7 +418,8 @@ pub fn send_sigkill(layout: &Layout, path: &str) -> Result<Option<VecDeque<Owned
     }
     let mut pidfds = VecDeque::new();
     for pidfd in pids.into_iter().filter_map(|pid| process::pidfd_open(pid).ok()) {
-        process::send_signal(pidfd.as_fd(), libc::SIGKILL).context(|| format!("kill processes of cgroup {path}"))?;
+        process::send_signal(pidfd.as_fd(), libc::SIGKILL)
+            .context(|| format!("kill processes of cgroup {path}"))?;
         if pidfds.len() == MAX_AWAITED_PIDFDS {
             pidfds.pop_front();
         }
@@ -371,7 +431,9 @@ pub fn send_sigkill(layout: &Layout, path: &str) -> Result<Option<VecDeque<Owned
 fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
     if let Ok(content) = fs::read_to_string(directory.join(CGROUP_PROCS)) {
         // PID 0 denotes a process outside our PID namespace.
-        pids.extend(content.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
+        pids.extend(
+            content.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0),
+        );
     }
     for child in children(directory) {
         collect_processes(&child, pids);
@@ -385,7 +447,8 @@ fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
 /// Fails if a cgroup cannot be removed, for example because it has processes.
 pub fn remove(layout: &Layout, path: &str) -> Result<(), Error> {
     for directory in layout.directories(path) {
-        remove_directory(&directory).context(|| format!("remove cgroup {}", directory.display()))?;
+        remove_directory(&directory)
+            .context(|| format!("remove cgroup {}", directory.display()))?;
     }
     Ok(())
 }
@@ -405,11 +468,17 @@ pub fn discard(layout: &Layout, path: &str) -> Result<(), Error> {
 /// # Errors
 ///
 /// See [`kill`] and [`remove`].
-pub fn discard_for(layout: &Layout, path: &str, include: impl Fn(&str) -> bool) -> Result<(), Error> {
+pub fn discard_for(
+    layout: &Layout,
+    path: &str,
+    include: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
     let directories = match layout {
-        Layout::V1 { controllers } => {
-            controllers.keys().filter(|name| include(name)).filter_map(|name| layout.directory(name, path)).collect()
-        }
+        Layout::V1 { controllers } => controllers
+            .keys()
+            .filter(|name| include(name))
+            .filter_map(|name| layout.directory(name, path))
+            .collect(),
         _ => layout.directories(path),
     };
     let removed = directories.iter().try_for_each(|directory| match fs::remove_dir(directory) {
@@ -439,7 +508,11 @@ fn remove_directory(directory: &Path) -> io::Result<()> {
 /// Returns the directories of the child cgroups.
 pub fn children(directory: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
-    entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()).collect()
+    entries
+        .flatten()
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .map(|entry| entry.path())
+        .collect()
 }
 
 #[cfg(test)]
@@ -453,7 +526,10 @@ mod tests {
         let layout = Layout::V2 { root: "/sys".into() };
         let resources = Resources { memory_limit_bytes: Some(1 << 20), ..Resources::default() };
         let error = apply_limits(&layout, "/kernel", &resources, false).unwrap_err().to_string();
-        assert!(error.contains("no memory cgroup controller") && error.contains("memory.max"), "{error}");
+        assert!(
+            error.contains("no memory cgroup controller") && error.contains("memory.max"),
+            "{error}"
+        );
         apply_limits(&layout, "/kernel", &Resources::default(), true).unwrap();
     }
 
@@ -462,7 +538,14 @@ mod tests {
         let rules = ["c *:* m", "c 1:3 rwm"].map(str::to_owned);
         let rows: [(&str, &[(&str, &str)]); 4] = [
             // A new cgroup.
-            ("a *:* rwm\n", &[("devices.deny", "a *:* rwm"), ("devices.allow", "c *:* m"), ("devices.allow", "c 1:3 rwm")]),
+            (
+                "a *:* rwm\n",
+                &[
+                    ("devices.deny", "a *:* rwm"),
+                    ("devices.allow", "c *:* m"),
+                    ("devices.allow", "c 1:3 rwm"),
+                ],
+            ),
             // The creator was killed halfway through.
             ("c *:* m\n", &[("devices.allow", "c 1:3 rwm")]),
             ("c *:* m\nc 1:3 rwm\n", &[]),

@@ -52,7 +52,10 @@ pub fn parse_layout(mountinfo: &str) -> Option<Layout> {
         match &*kind {
             "cgroup2" => unified = unified.or(Some(mount_point)),
             "cgroup" => {
-                for option in options.split(',').filter(|option| V1_CONTROLLERS.contains(option) || option.starts_with("name=")) {
+                for option in options
+                    .split(',')
+                    .filter(|option| V1_CONTROLLERS.contains(option) || option.starts_with("name="))
+                {
                     controllers.entry(option.to_owned()).or_insert_with(|| mount_point.clone());
                 }
             }
@@ -62,12 +65,16 @@ pub fn parse_layout(mountinfo: &str) -> Option<Layout> {
     // A v2 host may also have a special-purpose v1 hierarchy. For example, VPN clients mount
     // `net_cls`.
     match unified {
-        Some(root) if !controllers.keys().any(|name| is_per_container(name)) => Some(Layout::V2 { root }),
+        Some(root) if !controllers.keys().any(|name| is_per_container(name)) => {
+            Some(Layout::V2 { root })
+        }
         Some(root) => {
             controllers.insert(UNIFIED.to_owned(), root);
             Some(Layout::V1 { controllers })
         }
-        None if controllers.keys().any(|name| V1_CONTROLLERS.contains(&name.as_str())) => Some(Layout::V1 { controllers }),
+        None if controllers.keys().any(|name| V1_CONTROLLERS.contains(&name.as_str())) => {
+            Some(Layout::V1 { controllers })
+        }
         None => None,
     }
 }
@@ -112,7 +119,10 @@ pub fn is_per_container(controller: &str) -> bool {
 impl Layout {
     /// Returns the directories of the cgroup `path` in the shared hierarchies.
     pub fn shared_directories(&self, path: &str) -> impl Iterator<Item = PathBuf> {
-        V1_CONTROLLERS.iter().filter(|controller| self.is_shared(controller)).filter_map(|controller| self.directory(controller, path))
+        V1_CONTROLLERS
+            .iter()
+            .filter(|controller| self.is_shared(controller))
+            .filter_map(|controller| self.directory(controller, path))
     }
 
     /// Returns the directories of the cgroup `path` in all hierarchies.
@@ -122,7 +132,8 @@ impl Layout {
             Layout::Absent => Vec::new(),
             Layout::V2 { root } => vec![root.join(relative)],
             Layout::V1 { controllers } => {
-                let mut all: Vec<PathBuf> = controllers.values().map(|root| root.join(relative)).collect();
+                let mut all: Vec<PathBuf> =
+                    controllers.values().map(|root| root.join(relative)).collect();
                 all.sort();
                 all.dedup();
                 all
@@ -136,7 +147,9 @@ impl Layout {
         match self {
             Layout::Absent => None,
             Layout::V2 { root } => Some(root.join(relative)),
-            Layout::V1 { controllers } => controllers.get(controller).map(|root| root.join(relative)),
+            Layout::V1 { controllers } => {
+                controllers.get(controller).map(|root| root.join(relative))
+            }
         }
     }
 
@@ -146,7 +159,11 @@ impl Layout {
     /// per-container hierarchy in which to find a container's processes.
     pub fn is_shared(&self, controller: &str) -> bool {
         let Layout::V1 { controllers } = self else { return false };
-        let mut owned = controllers.iter().filter(|(name, _)| is_per_container(name)).map(|(_, root)| root).peekable();
+        let mut owned = controllers
+            .iter()
+            .filter(|(name, _)| is_per_container(name))
+            .map(|(_, root)| root)
+            .peekable();
         match controllers.get(controller) {
             Some(root) => owned.peek().is_some() && owned.all(|other| other != root),
             None => false,
@@ -155,7 +172,12 @@ impl Layout {
 
     /// Returns whether any hierarchy is shared.
     pub fn has_shared(&self) -> bool {
-        matches!(self, Layout::V1 { controllers } if controllers.keys().any(|controller| self.is_shared(controller)))
+        matches!(
+            self,
+            Layout::V1 { controllers } if controllers.keys().any(
+                |controller| self.is_shared(controller)
+            )
+        )
     }
 
     /// Returns the mount point of the v2 hierarchy, including in the hybrid layout.
@@ -180,7 +202,9 @@ impl Layout {
         if *self == Layout::Absent {
             return files;
         }
-        let mut put = |controller, file, value: String, optional| files.push(LimitFile { controller, file, value, optional });
+        let mut put = |controller, file, value: String, optional| {
+            files.push(LimitFile { controller, file, value, optional })
+        };
         let v2 = matches!(self, Layout::V2 { .. });
         if let Some(shares) = resources.cpu_shares {
             if v2 {
@@ -232,7 +256,12 @@ pub fn parse_memberships(content: &str) -> BTreeMap<String, String> {
     for line in content.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         if let (Some(controllers), Some(path)) = (fields.next(), fields.next()) {
-            all.extend(controllers.split(',').filter(|name| !name.is_empty()).map(|name| (name.to_owned(), path.to_owned())));
+            all.extend(
+                controllers
+                    .split(',')
+                    .filter(|name| !name.is_empty())
+                    .map(|name| (name.to_owned(), path.to_owned())),
+            );
         }
     }
     all
@@ -281,7 +310,8 @@ mod tests {
 31 28 0:28 / /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids
 32 28 0:29 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd
 33 28 0:30 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw";
-    const V2: &str = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate";
+    const V2: &str =
+        "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate";
 
     #[test]
     fn layouts() {
@@ -292,18 +322,32 @@ mod tests {
                 .map(|name| PathBuf::from(format!("/sys/fs/cgroup/{name}/piecework/r/p")))
         );
         assert_eq!(hybrid.unified_root(), Some(Path::new("/sys/fs/cgroup/unified")));
-        assert_eq!(hybrid.oom_file("/a"), Some("/sys/fs/cgroup/memory/a/memory.oom_control".into()));
+        assert_eq!(
+            hybrid.oom_file("/a"),
+            Some("/sys/fs/cgroup/memory/a/memory.oom_control".into())
+        );
         let v2 = parse_layout(V2).unwrap();
         assert_eq!(v2, Layout::V2 { root: "/sys/fs/cgroup".into() });
-        let with_classes = format!("{V2}\n31 30 0:27 / /sys/fs/cgroup/net_cls rw - cgroup cgroup rw,net_cls");
-        assert_eq!(parse_layout(&with_classes).unwrap(), v2, "a net_cls mount should not make the layout hybrid");
-        assert_eq!(parse_layout("1 2 0:3 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd"), None);
+        let with_classes =
+            format!("{V2}\n31 30 0:27 / /sys/fs/cgroup/net_cls rw - cgroup cgroup rw,net_cls");
+        assert_eq!(
+            parse_layout(&with_classes).unwrap(),
+            v2,
+            "a net_cls mount should not make the layout hybrid"
+        );
+        assert_eq!(
+            parse_layout("1 2 0:3 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd"),
+            None
+        );
         assert_eq!(v2.oom_file("/a"), Some("/sys/fs/cgroup/a/memory.events".into()));
         assert!(!hybrid.restricts_devices() && !v2.restricts_devices());
-        let with_devices = parse_layout("1 2 0:3 / /sys/fs/cgroup/devices rw - cgroup cgroup rw,devices").unwrap();
+        let with_devices =
+            parse_layout("1 2 0:3 / /sys/fs/cgroup/devices rw - cgroup cgroup rw,devices").unwrap();
         assert!(with_devices.restricts_devices());
         assert_eq!(parse_layout("1 2 0:3 / / rw - ext4 /dev/vda rw"), None);
-        assert!(Layout::Absent.directories("/a").is_empty() && Layout::Absent.oom_file("/a").is_none());
+        assert!(
+            Layout::Absent.directories("/a").is_empty() && Layout::Absent.oom_file("/a").is_none()
+        );
     }
 
     #[test]
@@ -312,16 +356,27 @@ mod tests {
             ("cpu,cpuacct cpuset devices memory", "cpuset devices"),
             ("cpuset,cpu devices", "devices"),
             ("cpuset devices freezer", ""),
-            ("memory freezer net_cls,net_prio blkio perf_event", "freezer net_cls blkio perf_event net_prio"),
+            (
+                "memory freezer net_cls,net_prio blkio perf_event",
+                "freezer net_cls blkio perf_event net_prio",
+            ),
         ] {
-            let mount = |controllers: &str| format!("1 2 0:3 / /c/{controllers} rw - cgroup cgroup rw,{controllers}\n");
+            let mount = |controllers: &str| {
+                format!("1 2 0:3 / /c/{controllers} rw - cgroup cgroup rw,{controllers}\n")
+            };
             let found = parse_layout(&mounts.split(' ').map(mount).collect::<String>()).unwrap();
-            let shared: Vec<&str> = V1_CONTROLLERS.iter().copied().filter(|name| found.is_shared(name)).collect();
+            let shared: Vec<&str> =
+                V1_CONTROLLERS.iter().copied().filter(|name| found.is_shared(name)).collect();
             assert_eq!(shared.join(" "), expected, "{mounts}");
         }
-        assert!(!parse_layout(V2).unwrap().is_shared("cpuset") && !Layout::Absent.is_shared("devices"));
+        assert!(
+            !parse_layout(V2).unwrap().is_shared("cpuset") && !Layout::Absent.is_shared("devices")
+        );
         let hybrid = parse_layout(HYBRID).unwrap();
-        assert!(["name=systemd", UNIFIED].iter().all(|name| hybrid.is_shared(name)) && !hybrid.is_shared("memory"));
+        assert!(
+            ["name=systemd", UNIFIED].iter().all(|name| hybrid.is_shared(name))
+                && !hybrid.is_shared("memory")
+        );
         assert!(hybrid.has_shared() && !parse_layout(V2).unwrap().has_shared());
     }
 
@@ -335,16 +390,34 @@ mod tests {
             oom_score_adj: Some(5),
         };
         let none = Resources::default();
-        let invalid = Resources { cpu_quota_micros: Some(-1), memory_limit_bytes: Some(0), pids_limit: Some(0), ..none.clone() };
+        let invalid = Resources {
+            cpu_quota_micros: Some(-1),
+            memory_limit_bytes: Some(0),
+            pids_limit: Some(0),
+            ..none.clone()
+        };
         let rows: &[(&str, &Resources, bool, &str)] = &[
             (
                 HYBRID,
                 &all,
                 true,
-                "cpu.shares=512 cpu.cfs_period_us=100000 cpu.cfs_quota_us=50000 memory.limit_in_bytes=1048576 memory.memsw.limit_in_bytes=1048576? pids.max=7",
+                "cpu.shares=512 cpu.cfs_period_us=100000 cpu.cfs_quota_us=50000 \
+                 memory.limit_in_bytes=1048576 memory.memsw.limit_in_bytes=1048576? pids.max=7",
             ),
-            (V2, &all, false, "cpu.weight=20 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0? pids.max=7"),
-            (V2, &all, true, "cpu.weight=20 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0? memory.oom.group=1? pids.max=7"),
+            (
+                V2,
+                &all,
+                false,
+                "cpu.weight=20 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0? \
+                 pids.max=7",
+            ),
+            (
+                V2,
+                &all,
+                true,
+                "cpu.weight=20 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0? \
+                 memory.oom.group=1? pids.max=7",
+            ),
             (V2, &none, true, "memory.oom.group=1?"),
             (HYBRID, &none, true, ""),
             (HYBRID, &invalid, false, ""),
@@ -352,14 +425,19 @@ mod tests {
         for (mounts, resources, leaf, expected) in rows {
             assert!(Layout::Absent.limit_files(resources, *leaf).is_empty());
             let files = parse_layout(mounts).unwrap().limit_files(resources, *leaf);
-            let text: Vec<String> = files.iter().map(|f| format!("{}={}{}", f.file, f.value, if f.optional { "?" } else { "" })).collect();
+            let text: Vec<String> = files
+                .iter()
+                .map(|f| format!("{}={}{}", f.file, f.value, if f.optional { "?" } else { "" }))
+                .collect();
             assert_eq!(text.join(" "), *expected);
         }
     }
 
     #[test]
     fn parses_v1_memberships() {
-        let all = parse_memberships("3:memory:/a/b:c\n2:cpu,cpuacct:/\n1:name=systemd:/init.scope\n0::/unified\nnonsense\n");
+        let all = parse_memberships(
+            "3:memory:/a/b:c\n2:cpu,cpuacct:/\n1:name=systemd:/init.scope\n0::/unified\nnonsense\n",
+        );
         let text: Vec<String> = all.iter().map(|(name, path)| format!("{name} {path}")).collect();
         assert_eq!(text, ["cpu /", "cpuacct /", "memory /a/b:c", "name=systemd /init.scope"]);
     }
@@ -385,7 +463,10 @@ mod tests {
             ("0::/piecework/r/p/c\n", Some("/piecework/r/p/c")),
             // Nested Docker and systemd move into child cgroups.
             ("0::/piecework/r/p/c/init\n", Some("/piecework/r/p/c/init")),
-            ("1:net_cls:/\n0::/user.slice/user@1000.service/piecework/r/p/c/init.scope\n", Some("/piecework/r/p/c/init.scope")),
+            (
+                "1:net_cls:/\n0::/user.slice/user@1000.service/piecework/r/p/c/init.scope\n",
+                Some("/piecework/r/p/c/init.scope"),
+            ),
             ("0::/system.slice/other.service\n", None),
             ("", None),
         ] {
@@ -395,10 +476,16 @@ mod tests {
 
     #[test]
     fn weights_and_kill_counts() {
-        for (shares, expected) in [(0, 1), (2, 1), (1024, 39), (262_144, 10_000), (u64::MAX, 10_000)] {
+        for (shares, expected) in
+            [(0, 1), (2, 1), (1024, 39), (262_144, 10_000), (u64::MAX, 10_000)]
+        {
             assert_eq!(shares_to_weight(shares), expected, "{shares}");
         }
-        for (content, expected) in [("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n", 3), ("low 0\noom 1\noom_kill 1\n", 1), ("", 0)] {
+        for (content, expected) in [
+            ("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n", 3),
+            ("low 0\noom 1\noom_kill 1\n", 1),
+            ("", 0),
+        ] {
             assert_eq!(parse_oom_kills(content), expected);
         }
     }

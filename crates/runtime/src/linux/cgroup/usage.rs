@@ -12,12 +12,18 @@ use crate::{
 };
 
 /// Returns a sandbox's usage, or `None` if it does not exist or has no memory accounting.
-pub(in crate::linux) fn read_sandbox(shared: &Shared, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
+pub(in crate::linux) fn read_sandbox(
+    shared: &Shared,
+    sandbox: &str,
+) -> Result<Option<SandboxUsage>, Error> {
     let directories = &shared.directories;
-    let Some(total) = read_cgroup(&shared.layout, &directories.cgroup_sandbox(sandbox))? else { return Ok(None) };
+    let Some(total) = read_cgroup(&shared.layout, &directories.cgroup_sandbox(sandbox))? else {
+        return Ok(None);
+    };
     let mut per_container = BTreeMap::new();
     for id in containers::list_names(&directories.containers(sandbox)?)? {
-        if let Some(bytes) = working_set(&shared.layout, &directories.cgroup_container(sandbox, &id))?
+        if let Some(bytes) =
+            working_set(&shared.layout, &directories.cgroup_container(sandbox, &id))?
             && let Ok(container) = shared.find_container(&id)
         {
             // At most one attempt of a container is running.
@@ -81,7 +87,11 @@ mod tests {
     fn parses_memory_stat_fields() {
         let statistics = "inactive_file 7\ntotal_inactive_file 4096\ntotal_active_file 1\n";
         assert_eq!(
-            (stat_field(statistics, "total_inactive_file"), stat_field(statistics, "inactive_file"), stat_field(statistics, "absent")),
+            (
+                stat_field(statistics, "total_inactive_file"),
+                stat_field(statistics, "inactive_file"),
+                stat_field(statistics, "absent")
+            ),
             (4096, 7, 0)
         );
     }

@@ -23,9 +23,18 @@ const MAX_MOVE_ROUNDS: usize = 8;
 ///
 /// For a user service this is `user@.service`. With containers under the service's own cgroup,
 /// systemd could not add a process to it and a restart would fail.
-pub fn delegation_root(root: &Path, current: &str, is_writable: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+pub fn delegation_root(
+    root: &Path,
+    current: &str,
+    is_writable: impl Fn(&Path) -> bool,
+) -> Option<PathBuf> {
     let current = root.join(current.trim_start_matches('/'));
-    current.ancestors().take_while(|dir| dir.starts_with(root)).filter(|&dir| is_writable(dir)).last().map(Path::to_owned)
+    current
+        .ancestors()
+        .take_while(|dir| dir.starts_with(root))
+        .filter(|&dir| is_writable(dir))
+        .last()
+        .map(Path::to_owned)
 }
 
 /// Moves processes out of `root` and enables any controllers that an interrupted run left disabled
@@ -56,7 +65,9 @@ fn move_processes_to_leaf(root: &Path) -> Result<(), Error> {
             match fs::write(leaf.join(CGROUP_PROCS), process) {
                 // The process has exited.
                 Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
-                result => result.context(|| format!("move process {process} to {}", leaf.display()))?,
+                result => {
+                    result.context(|| format!("move process {process} to {}", leaf.display()))?
+                }
             }
         }
         // This stops new processes from joining. Use a single write: while processes remain, the
@@ -98,7 +109,11 @@ fn create_parent(root: &Path, directory: &Path) -> Result<(), Error> {
 ///
 /// Fails if a missing ancestor cannot be created.
 pub fn enable_controllers(root: &Path, directory: &Path) -> Result<(), Error> {
-    if fs::write(directory.join(SUBTREE_CONTROL), cgroup::V2_CONTROLLERS).is_ok() { Ok(()) } else { create_parent(root, directory) }
+    if fs::write(directory.join(SUBTREE_CONTROL), cgroup::V2_CONTROLLERS).is_ok() {
+        Ok(())
+    } else {
+        create_parent(root, directory)
+    }
 }
 
 /// Tries a single write first, because each one takes the global cgroup lock. That write fails if
@@ -122,16 +137,22 @@ mod tests {
     /// call.
     fn take_enabled(root: &Path) -> Vec<&'static str> {
         let all = ["", "top", "top/pod", "top/pod/container"];
-        all.into_iter().filter(|directory| fs::remove_file(root.join(directory).join(SUBTREE_CONTROL)).is_ok()).collect()
+        all.into_iter()
+            .filter(|directory| fs::remove_file(root.join(directory).join(SUBTREE_CONTROL)).is_ok())
+            .collect()
     }
 
     #[test]
     fn enables_controllers_once() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
-        let (top, pod, container) = (root.join("top"), root.join("top/pod"), root.join("top/pod/container"));
+        let (top, pod, container) =
+            (root.join("top"), root.join("top/pod"), root.join("top/pod/container"));
         prepare(root, &top).unwrap();
-        assert!(take_enabled(root).is_empty() && !top.exists(), "an idle server should create no cgroups");
+        assert!(
+            take_enabled(root).is_empty() && !top.exists(),
+            "an idle server should create no cgroups"
+        );
         create(root, &pod).unwrap();
         assert_eq!(fs::read_to_string(top.join(SUBTREE_CONTROL)).unwrap(), "+cpu +memory +pids");
         assert_eq!(take_enabled(root), ["", "top"]);
@@ -168,7 +189,8 @@ mod tests {
                 fs::write(root.join(CGROUP_TYPE), kind).unwrap();
             }
             prepare(root, &root.join("top")).unwrap();
-            let last = fs::read_to_string(root.join(cgroup::V2_SERVER_LEAF).join(CGROUP_PROCS)).ok();
+            let last =
+                fs::read_to_string(root.join(cgroup::V2_SERVER_LEAF).join(CGROUP_PROCS)).ok();
             assert_eq!(last.as_deref(), moved, "{kind:?}");
         }
     }
@@ -179,7 +201,11 @@ mod tests {
         let service = format!("{user}/app.slice/piecework-user.service");
         let rows = [
             (service.as_str(), user, Some(user)),
-            ("/system.slice/own.service", "/system.slice/own.service", Some("/system.slice/own.service")),
+            (
+                "/system.slice/own.service",
+                "/system.slice/own.service",
+                Some("/system.slice/own.service"),
+            ),
             // An SSH session.
             ("/user.slice/user-1000.slice/session-3.scope", user, None),
             // In a container.
@@ -188,7 +214,11 @@ mod tests {
         let root = Path::new("/sys/fs/cgroup");
         let directory = |path: &str| root.join(path.trim_start_matches('/'));
         for (current, delegated, expected) in rows {
-            assert_eq!(delegation_root(root, current, |dir| dir.starts_with(directory(delegated))), expected.map(directory), "{current}");
+            assert_eq!(
+                delegation_root(root, current, |dir| dir.starts_with(directory(delegated))),
+                expected.map(directory),
+                "{current}"
+            );
         }
     }
 }

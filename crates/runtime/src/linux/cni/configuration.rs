@@ -34,18 +34,24 @@ fn first_version() -> String {
 /// Fails if there is none, or if it is unreadable or invalid.
 pub fn load_first(directory: &Path) -> Result<Configuration, Error> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(directory).context(|| format!("read the CNI configurations in {}", directory.display()))? {
+    for entry in fs::read_dir(directory)
+        .context(|| format!("read the CNI configurations in {}", directory.display()))?
+    {
         files.push(entry.context(|| format!("read {}", directory.display()))?.path());
     }
-    let is_configuration =
-        |file: &Path| file.extension().is_some_and(|kind| ["conf", "conflist", "json"].iter().any(|known| kind == *known));
+    let is_configuration = |file: &Path| {
+        file.extension()
+            .is_some_and(|kind| ["conf", "conflist", "json"].iter().any(|known| kind == *known))
+    };
     files.retain(|file| is_configuration(file));
     files.sort();
     let Some(file) = files.first() else {
         return Err(Error::Failed(format!("no CNI configuration in {}", directory.display())));
     };
     let text = fs::read(file).context(|| format!("read {}", file.display()))?;
-    parse(&text).map_err(|reason| Error::Failed(format!("invalid CNI configuration {}: {reason}", file.display())))
+    parse(&text).map_err(|reason| {
+        Error::Failed(format!("invalid CNI configuration {}: {reason}", file.display()))
+    })
 }
 
 fn parse(text: &[u8]) -> Result<Configuration, String> {
@@ -57,7 +63,8 @@ fn parse(text: &[u8]) -> Result<Configuration, String> {
             document["cniVersion"] = version;
         }
     }
-    let configuration: Configuration = serde_json::from_value(document).map_err(|error| error.to_string())?;
+    let configuration: Configuration =
+        serde_json::from_value(document).map_err(|error| error.to_string())?;
     match configuration.plugins.iter().find(|plugin| !plugin["type"].is_string()) {
         Some(plugin) => Err(format!("a plugin without a type: {plugin}")),
         None if configuration.plugins.is_empty() => Err("no plugins are listed".into()),
@@ -73,8 +80,13 @@ mod tests {
     #[test]
     fn lists_and_single_plugins() {
         let single = parse(br#"{"cniVersion": "0.4.0", "name": "n", "type": "bridge"}"#).unwrap();
-        assert_eq!((single.cni_version.as_str(), single.name.as_str(), single.plugins[0]["type"].as_str()), ("0.4.0", "n", Some("bridge")));
-        let list = parse(br#"{"name": "n", "disableCheck": true, "plugins": [{"type": "ptp"}, {"type": "portmap"}]}"#).unwrap();
+        assert_eq!(
+            (single.cni_version.as_str(), single.name.as_str(), single.plugins[0]["type"].as_str()),
+            ("0.4.0", "n", Some("bridge"))
+        );
+        let list = parse(
+            br#"{"name": "n", "disableCheck": true, "plugins": [{"type": "ptp"}, {"type": "portmap"}]}"#
+        ).unwrap();
         assert_eq!((list.cni_version.as_str(), list.plugins.len()), ("0.1.0", 2));
         for (text, reason) in [
             ("{", "EOF"),
@@ -83,16 +95,30 @@ mod tests {
             (r#"{"name": "n", "plugins": []}"#, "no plugins"),
             (r#"{"plugins": [{"type": "ptp"}]}"#, "missing field `name`"),
         ] {
-            assert!(parse(text.as_bytes()).unwrap_err().contains(reason), "{text}: {:?}", parse(text.as_bytes()));
+            assert!(
+                parse(text.as_bytes()).unwrap_err().contains(reason),
+                "{text}: {:?}",
+                parse(text.as_bytes())
+            );
         }
     }
 
     #[test]
     fn loads_first_file_by_name() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(load_first(directory.path()).unwrap_err().to_string().contains("no CNI configuration in"));
-        for (name, network) in [("20-b.conflist", "b"), ("10-a.conf", "a"), ("00-readme.txt", "no")] {
-            fs::write(directory.path().join(name), json!({"name": network, "type": "ptp"}).to_string()).unwrap();
+        assert!(
+            load_first(directory.path())
+                .unwrap_err()
+                .to_string()
+                .contains("no CNI configuration in")
+        );
+        for (name, network) in [("20-b.conflist", "b"), ("10-a.conf", "a"), ("00-readme.txt", "no")]
+        {
+            fs::write(
+                directory.path().join(name),
+                json!({"name": network, "type": "ptp"}).to_string(),
+            )
+            .unwrap();
         }
         assert_eq!(load_first(directory.path()).unwrap().name, "a");
         fs::write(directory.path().join("05-broken.conf"), "{").unwrap();

@@ -58,20 +58,33 @@ struct Pod {
 ///
 /// Fails if the configuration is invalid, the record cannot be written, a plugin fails or no IPv4
 /// address is assigned.
-pub fn add(paths: &CniPaths, directories: &Directories, spec: &SandboxSpec, network: &Path) -> Result<Ipv4Addr, Error> {
+pub fn add(
+    paths: &CniPaths,
+    directories: &Directories,
+    spec: &SandboxSpec,
+    network: &Path,
+) -> Result<Ipv4Addr, Error> {
     let configuration = configuration::load_first(&paths.configurations)?;
-    let pod = Pod { id: spec.id.clone(), namespace: spec.namespace.clone(), name: spec.name.clone() };
-    let mut attachment = Attachment { configuration, plugins: paths.plugins.clone(), pod, result: None };
+    let pod =
+        Pod { id: spec.id.clone(), namespace: spec.namespace.clone(), name: spec.name.clone() };
+    let mut attachment =
+        Attachment { configuration, plugins: paths.plugins.clone(), pod, result: None };
     let record = directories.cni(&spec.id);
-    let write = |attachment: &Attachment| records::write(&record, attachment, true).context(|| format!("write {}", record.display()));
-    fs::create_dir_all(directories.cni_records()).context(|| "create the CNI state directory".into())?;
+    let write = |attachment: &Attachment| {
+        records::write(&record, attachment, true).context(|| format!("write {}", record.display()))
+    };
+    fs::create_dir_all(directories.cni_records())
+        .context(|| "create the CNI state directory".into())?;
     write(&attachment)?;
     let mut result = None;
     for plugin in &attachment.configuration.plugins {
         result = attachment.invocation(network).run(Command::Add, plugin, result.as_ref())?;
     }
     let address = result.as_ref().and_then(plugin::address).ok_or_else(|| {
-        Error::Failed(format!("the CNI plugins of network {:?} assigned no IPv4 address", attachment.configuration.name))
+        Error::Failed(format!(
+            "the CNI plugins of network {:?} assigned no IPv4 address",
+            attachment.configuration.name
+        ))
     })?;
     attachment.result = result;
     write(&attachment)?;
@@ -85,7 +98,8 @@ pub fn add(paths: &CniPaths, directories: &Directories, spec: &SandboxSpec, netw
 /// Fails if a plugin fails or the record cannot be read or deleted.
 pub fn delete(directories: &Directories, id: &str, network: &Path) -> Result<(), Error> {
     let record = directories.cni(id);
-    let attachment: Option<Attachment> = records::read(&record).context(|| format!("read {}", record.display()))?;
+    let attachment: Option<Attachment> =
+        records::read(&record).context(|| format!("read {}", record.display()))?;
     let Some(attachment) = attachment else { return Ok(()) };
     let invocation = attachment.invocation(network);
     for plugin in attachment.configuration.plugins.iter().rev() {
@@ -97,7 +111,9 @@ pub fn delete(directories: &Directories, id: &str, network: &Path) -> Result<(),
         invocation.run(Command::Delete, plugin, attachment.result.as_ref())?;
     }
     match fs::remove_file(&record) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(|| format!("delete {}", record.display())),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).context(|| format!("delete {}", record.display()))
+        }
         _ => Ok(()),
     }
 }
@@ -111,7 +127,11 @@ pub fn recover(directories: &Directories, is_live: impl Fn(&str) -> bool) -> Res
     for file in list_names(&directories.cni_records())? {
         let Some(id) = file.strip_suffix(".json").filter(|id| !is_live(id)) else { continue };
         if let Err(error) = delete(directories, id, Path::new("")) {
-            tracing::warn!(sandbox = id, %error, "failed to release the Pod's CNI resources; will retry at the next start");
+            tracing::warn!(
+                sandbox = id,
+                %error,
+                "failed to release the Pod's CNI resources; will retry at the next start"
+            );
         }
     }
     Ok(())
@@ -119,6 +139,11 @@ pub fn recover(directories: &Directories, is_live: impl Fn(&str) -> bool) -> Res
 
 impl Attachment {
     fn invocation<'a>(&'a self, network: &'a Path) -> Invocation<'a> {
-        Invocation { configuration: &self.configuration, plugins: &self.plugins, pod: &self.pod, network }
+        Invocation {
+            configuration: &self.configuration,
+            plugins: &self.plugins,
+            pod: &self.pod,
+            network,
+        }
     }
 }

@@ -48,7 +48,12 @@ impl Invocation<'_> {
     /// # Errors
     ///
     /// Fails if the plugin is missing, times out or exits unsuccessfully.
-    pub fn run(&self, command: Command, plugin: &Value, previous_result: Option<&Value>) -> Result<Option<Value>, Error> {
+    pub fn run(
+        &self,
+        command: Command,
+        plugin: &Value,
+        previous_result: Option<&Value>,
+    ) -> Result<Option<Value>, Error> {
         let name = plugin["type"].as_str().unwrap_or_default();
         let program = self.find(plugin)?;
         let step = || format!("run the CNI plugin {}", program.display());
@@ -58,7 +63,10 @@ impl Invocation<'_> {
             .env("PATH", search_path())
             .env("CNI_COMMAND", if command == Command::Add { "ADD" } else { "DEL" })
             .env("CNI_CONTAINERID", &pod.id)
-            .env("CNI_NETNS", if self.network.exists() { self.network.as_os_str() } else { "".as_ref() })
+            .env(
+                "CNI_NETNS",
+                if self.network.exists() { self.network.as_os_str() } else { "".as_ref() }
+            )
             .env("CNI_IFNAME", INTERFACE)
             .env("CNI_PATH", std::env::join_paths(self.plugins).unwrap_or_default())
             .env(
@@ -81,9 +89,14 @@ impl Invocation<'_> {
             let write_stdin = move || input.map(|mut input| input.write_all(config.as_bytes()));
             // Kill the whole group, since children may hold the output pipes open.
             let kill = move || killpg(group, Signal::SIGKILL);
-            let watchdog = move || (done_receiver.recv_timeout(PLUGIN_TIMEOUT) == Err(RecvTimeoutError::Timeout)).then(kill);
+            let watchdog = move || {
+                (done_receiver.recv_timeout(PLUGIN_TIMEOUT) == Err(RecvTimeoutError::Timeout))
+                    .then(kill)
+            };
             let thread = std::thread::Builder::new;
-            let started = thread().spawn_scoped(scope, watchdog).and_then(|_| thread().spawn_scoped(scope, write_stdin));
+            let started = thread()
+                .spawn_scoped(scope, watchdog)
+                .and_then(|_| thread().spawn_scoped(scope, write_stdin));
             if started.is_err() {
                 let _ = kill();
             }
@@ -96,9 +109,16 @@ impl Invocation<'_> {
             return Ok(serde_json::from_slice(&output.stdout).ok());
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let message = serde_json::from_slice::<Value>(&output.stdout).ok().and_then(|error| error["msg"].as_str().map(str::to_owned));
-        let reason = message.or_else(|| Some(text(&output.stderr)).filter(|text| !text.is_empty())).unwrap_or_else(|| output.status.to_string());
-        Err(Error::Failed(format!("plugin type=\"{name}\" name=\"{}\" failed: {reason}", self.configuration.name)))
+        let message = serde_json::from_slice::<Value>(&output.stdout)
+            .ok()
+            .and_then(|error| error["msg"].as_str().map(str::to_owned));
+        let reason = message
+            .or_else(|| Some(text(&output.stderr)).filter(|text| !text.is_empty()))
+            .unwrap_or_else(|| output.status.to_string());
+        Err(Error::Failed(format!(
+            "plugin type=\"{name}\" name=\"{}\" failed: {reason}",
+            self.configuration.name
+        )))
     }
 
     /// Returns the path of the plugin's binary.
@@ -111,7 +131,8 @@ impl Invocation<'_> {
         let is_valid_name = !name.is_empty() && !name.contains('/');
         let mut paths = self.plugins.iter().map(|directory| directory.join(name));
         paths.find(|program| is_valid_name && program.is_file()).ok_or_else(|| {
-            let paths: Vec<String> = self.plugins.iter().map(|directory| directory.display().to_string()).collect();
+            let paths: Vec<String> =
+                self.plugins.iter().map(|directory| directory.display().to_string()).collect();
             Error::Failed(format!("there is no CNI plugin {name:?} in {}", paths.join(" or ")))
         })
     }
@@ -129,8 +150,15 @@ impl Invocation<'_> {
 
 /// Returns a result's first IPv4 address, from `ips` (spec 0.3 and later) or `ip4`.
 pub fn address(result: &Value) -> Option<Ipv4Addr> {
-    let listed = result["ips"].as_array().map(Vec::as_slice).unwrap_or_default().iter().map(|ip| &ip["address"]);
-    listed.chain([&result["ip4"]["ip"]]).find_map(|text| text.as_str()?.split('/').next()?.parse().ok())
+    let listed = result["ips"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default()
+        .iter()
+        .map(|ip| &ip["address"]);
+    listed
+        .chain([&result["ip4"]["ip"]])
+        .find_map(|text| text.as_str()?.split('/').next()?.parse().ok())
 }
 
 #[cfg(test)]
@@ -143,7 +171,10 @@ mod tests {
     #[test]
     fn addresses() {
         let rows = [
-            (json!({"ips": [{"address": "fd00::7/64"}, {"address": "10.1.2.3/24"}]}), Some("10.1.2.3")),
+            (
+                json!({"ips": [{"address": "fd00::7/64"}, {"address": "10.1.2.3/24"}]}),
+                Some("10.1.2.3"),
+            ),
             (json!({"ip4": {"ip": "10.1.2.4/24"}}), Some("10.1.2.4")),
             (json!({"ips": []}), None),
             (json!({}), None),

@@ -15,7 +15,10 @@ use std::{
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
-    net::{UnixStream, unix::OwnedReadHalf, unix::OwnedWriteHalf},
+    net::{
+        UnixStream,
+        unix::{OwnedReadHalf, OwnedWriteHalf},
+    },
     sync::{oneshot, watch},
 };
 
@@ -35,10 +38,19 @@ pub(crate) async fn start(shared: Arc<Shared>, id: &str, stdin: bool) -> Result<
     let container_id = id.to_owned();
     let (socket, tty) = crate::linux::blocking(move || {
         let container = shared.find_container(&container_id)?;
-        let directory = File::options().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&container.directory).context(step)?;
+        let directory = File::options()
+            .read(true)
+            .custom_flags(libc::O_PATH | libc::O_DIRECTORY)
+            .open(&container.directory)
+            .context(step)?;
         match StdUnixStream::connect(records::attach_socket(directory.as_fd())) {
             // The shim is not listening yet or has exited.
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+                ) =>
+            {
                 Err(Error::NotFound(container_id))
             }
             result => Ok((result.context(step)?, container.intent.spec.tty)),
@@ -94,12 +106,18 @@ impl Terminal for AttachedTerminal {
 }
 
 /// Forwards output until the container exits.
-async fn receive(mut reader: OwnedReadHalf, stdout: DuplexStream, stderr: DuplexStream) -> io::Result<()> {
+async fn receive(
+    mut reader: OwnedReadHalf,
+    stdout: DuplexStream,
+    stderr: DuplexStream,
+) -> io::Result<()> {
     // Output is discarded once its reader is gone.
     let (mut stdout, mut stderr) = (Some(stdout), Some(stderr));
     let mut pending = Vec::new();
     loop {
-        while let Some((kind, bytes)) = attach_frames::decode(&mut pending).map_err(io::Error::other)? {
+        while let Some((kind, bytes)) =
+            attach_frames::decode(&mut pending).map_err(io::Error::other)?
+        {
             let writer = match kind {
                 Kind::Stdout => &mut stdout,
                 Kind::Stderr => &mut stderr,
@@ -113,14 +131,21 @@ async fn receive(mut reader: OwnedReadHalf, stdout: DuplexStream, stderr: Duplex
             }
         }
         if reader.read_buf(&mut pending).await? == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the container's shim exited or disconnected this client"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the container's shim exited or disconnected this client",
+            ));
         }
     }
 }
 
 /// Forwards stdin and resizes until both end or a write fails. `writer` stays open because the shim
 /// treats EOF as a detach.
-async fn send(writer: &mut OwnedWriteHalf, input: Option<DuplexStream>, mut sizes: watch::Receiver<(u16, u16)>) -> io::Result<()> {
+async fn send(
+    writer: &mut OwnedWriteHalf,
+    input: Option<DuplexStream>,
+    mut sizes: watch::Receiver<(u16, u16)>,
+) -> io::Result<()> {
     let mut frames = Vec::new();
     let mut buffer = vec![0; STREAM_BYTES];
     let mut input = input;
@@ -145,12 +170,20 @@ async fn send(writer: &mut OwnedWriteHalf, input: Option<DuplexStream>, mut size
             changed = sizes.changed(), if resizable => match changed {
                 Ok(()) => {
                     let (columns, rows) = *sizes.borrow_and_update();
-                    attach_frames::encode(&mut frames, Kind::Size, &attach_frames::encode_size(columns, rows));
+                    attach_frames::encode(
+                        &mut frames,
+                        Kind::Size,
+                        &attach_frames::encode_size(columns, rows)
+                    );
                 }
                 Err(_) => resizable = false,
             },
             count = read => match count {
-                Ok(count @ 1..) => attach_frames::encode(&mut frames, Kind::Stdin, &buffer[..count]),
+                Ok(count @ 1..) => attach_frames::encode(
+                    &mut frames,
+                    Kind::Stdin,
+                    &buffer[..count]
+                ),
                 Ok(0) | Err(_) => {
                     input = None;
                     attach_frames::encode(&mut frames, Kind::StdinEnd, &[]);

@@ -28,17 +28,23 @@ use crate::{
 
 /// Bytes read from a shim at once.
 const READ_BYTES: usize = 4096;
-const SHIM_GONE: &str = "the exec shim exited unexpectedly: see spawner.log in the runtime's directory";
+const SHIM_GONE: &str =
+    "the exec shim exited unexpectedly: see spawner.log in the runtime's directory";
 
 /// Starts a process in the container through a shim and returns once it is running.
-pub(crate) async fn start(shared: Arc<Shared>, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
+pub(crate) async fn start(
+    shared: Arc<Shared>,
+    id: &str,
+    spec: &ExecSpec,
+) -> Result<Process, Error> {
     let step = || "set up exec streams".into();
     let request = control::encode(spec).context(step)?;
     let (agent_end, shim_end) = StdUnixStream::pair().context(step)?;
     agent_end.set_nonblocking(true).context(step)?;
     let streams = Streams::new(spec).context(step)?;
     // Writing one byte to an empty socket cannot block.
-    control::send_descriptors(agent_end.as_raw_fd(), &streams.child_fds()).context(|| "send stdio to the exec shim".into())?;
+    control::send_descriptors(agent_end.as_raw_fd(), &streams.child_fds())
+        .context(|| "send stdio to the exec shim".into())?;
     let container_id = id.to_owned();
     crate::linux::blocking(move || {
         let container = shared.find_container(&container_id)?;
@@ -69,7 +75,13 @@ pub(crate) async fn start(shared: Arc<Shared>, id: &str, spec: &ExecSpec) -> Res
             terminal: Some(Box::new(terminal)),
             exit,
         },
-        None => Process { stdin: agent_pipes.stdin, stdout: agent_pipes.stdout, stderr: agent_pipes.stderr, terminal: None, exit },
+        None => Process {
+            stdin: agent_pipes.stdin,
+            stdout: agent_pipes.stdout,
+            stderr: agent_pipes.stderr,
+            terminal: None,
+            exit,
+        },
     })
 }
 
@@ -95,7 +107,8 @@ impl Streams {
         }
         if spec.stdin {
             let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
-            streams.agent_pipes.stdin = Some(Box::new(pipe::Sender::from_owned_fd(set_nonblocking(write)?)?));
+            streams.agent_pipes.stdin =
+                Some(Box::new(pipe::Sender::from_owned_fd(set_nonblocking(write)?)?));
             streams.child_fds.push(read);
         }
         for agent_pipes in [&mut streams.agent_pipes.stdout, &mut streams.agent_pipes.stderr] {
@@ -148,11 +161,16 @@ impl ShimConnection {
                 if line.len() == 1 {
                     continue;
                 }
-                return serde_json::from_slice(&line).map_err(|error| Error::Failed(format!("invalid shim reply {line:?}: {error}")));
+                return serde_json::from_slice(&line).map_err(|error| {
+                    Error::Failed(format!("invalid shim reply {line:?}: {error}"))
+                });
             }
             let step = || "read from the exec shim".into();
             self.socket.readable().await.context(step)?;
-            match self.socket.try_io(Interest::READABLE, || control::receive(&self.socket, &mut buffer)) {
+            match self
+                .socket
+                .try_io(Interest::READABLE, || control::receive(&self.socket, &mut buffer))
+            {
                 Ok((0, _)) => return Err(Error::Failed(SHIM_GONE.into())),
                 Ok((count, descriptors)) => {
                     self.pending.extend_from_slice(&buffer[..count]);
@@ -167,7 +185,9 @@ impl ShimConnection {
     async fn wait(mut self) -> Result<i32, Error> {
         match self.read_reply().await? {
             Reply::Exited(code) => Ok(code),
-            other => Err(Error::Failed(format!("unexpected shim reply {other:?} for a running process"))),
+            other => {
+                Err(Error::Failed(format!("unexpected shim reply {other:?} for a running process")))
+            }
         }
     }
 }

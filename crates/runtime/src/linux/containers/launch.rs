@@ -47,7 +47,10 @@ pub type Reports = tokio::sync::watch::Receiver<()>;
 ///
 /// Fails if the socket cannot be registered with the reactor.
 pub fn watch_reports(shim: UnixStream, idle: Weak<IdleShims>) -> Result<Reports, Error> {
-    let mut shim = shim.set_nonblocking(true).and_then(|()| tokio::net::UnixStream::from_std(shim)).context(|| "register the shim socket".into())?;
+    let mut shim = shim
+        .set_nonblocking(true)
+        .and_then(|()| tokio::net::UnixStream::from_std(shim))
+        .context(|| "register the shim socket".into())?;
     let (sender, reports) = tokio::sync::watch::channel(());
     tokio::spawn(async move {
         loop {
@@ -101,7 +104,11 @@ impl ContainerHandle {
         }
         let shim = match read(&self.directory, records::SHIM)? {
             // A host crash preserved the claim file but not its content.
-            None if std::fs::metadata(self.directory.join(records::SHIM)).is_ok_and(|file| file.len() == 0) => return Ok(Observation::Orphaned),
+            None if std::fs::metadata(self.directory.join(records::SHIM))
+                .is_ok_and(|file| file.len() == 0) =>
+            {
+                return Ok(Observation::Orphaned);
+            }
             // Claims are not synced, so after a reboot a missing claim proves nothing.
             None if self.intent.boot != process::boot_id() => return Ok(Observation::Orphaned),
             None => return Ok(Observation::Unclaimed),
@@ -115,7 +122,9 @@ impl ContainerHandle {
         }
         let running: Option<Running> = read(&self.directory, records::RUNNING)?;
         Ok(match (alive, running) {
-            (Some(_), Some(running)) if is_shim_alive(&shim)? => Observation::Settled(ContainerState::Running { started_at: running.started_at }),
+            (Some(_), Some(running)) if is_shim_alive(&shim)? => {
+                Observation::Settled(ContainerState::Running { started_at: running.started_at })
+            }
             (Some(_), None) if is_shim_alive(&shim)? => Observation::Starting(shim),
             _ => match self.exit()? {
                 Some(exit) => Observation::Settled(ContainerState::Exited(exit)),
@@ -167,8 +176,12 @@ impl ContainerHandle {
                 Observation::Unclaimed => return Ok(None),
                 Observation::Orphaned => {
                     self.kill_all(layout).await?;
-                    let (layout, intent, directory) = (layout.clone(), self.intent.clone(), self.directory.clone());
-                    return crate::linux::blocking(move || mark_lost(&directory, &intent, &layout)).await.map(ContainerState::Exited).map(Some);
+                    let (layout, intent, directory) =
+                        (layout.clone(), self.intent.clone(), self.directory.clone());
+                    return crate::linux::blocking(move || mark_lost(&directory, &intent, &layout))
+                        .await
+                        .map(ContainerState::Exited)
+                        .map(Some);
                 }
             }
         }
@@ -178,7 +191,8 @@ impl ContainerHandle {
     /// unresponsive filesystem, so they must not tie up threads.
     async fn kill_all(&self, layout: &Layout) -> Result<(), Error> {
         let (layout, cgroup) = (layout.clone(), self.intent.cgroup.clone());
-        let dying = crate::linux::blocking(move || hierarchy::send_sigkill(&layout, &cgroup)).await?;
+        let dying =
+            crate::linux::blocking(move || hierarchy::send_sigkill(&layout, &cgroup)).await?;
         for process in dying.into_iter().flatten() {
             wait_killed(&self.intent.spec.id, process).await?;
         }
@@ -191,7 +205,8 @@ impl ContainerHandle {
     ///
     /// Fails if the record cannot be read.
     pub fn last_running_state(&self) -> Result<Option<ContainerState>, Error> {
-        Ok(read::<Running>(&self.directory, records::RUNNING)?.map(|running| ContainerState::Running { started_at: running.started_at }))
+        Ok(read::<Running>(&self.directory, records::RUNNING)?
+            .map(|running| ContainerState::Running { started_at: running.started_at }))
     }
 
     /// Waits until the container has exited and its record is durable.
@@ -217,7 +232,9 @@ impl ContainerHandle {
             tokio::select! {
                 biased;
                 open = next_report(&mut reports) => if !open { reports = None },
-                result = process::wait_exit(handle) => result.context(|| "wait for a container".into())?,
+                result = process::wait_exit(handle) => result.context(
+                    || "wait for a container".into()
+                )?,
             }
         }
     }
@@ -255,15 +272,17 @@ impl ContainerHandle {
                 if self.exit()?.is_none()
                     && let Some(handle) = shim.open().context(|| "check the shim".into())?
                 {
-                    process::send_signal(handle.as_fd(), libc::SIGKILL).context(|| "kill a stuck shim".into())?;
-                    process::wait_exit_blocking(handle.as_fd(), SHIM_EXIT_TIMEOUT_MS).context(|| "wait for a stuck shim".into())?;
+                    process::send_signal(handle.as_fd(), libc::SIGKILL)
+                        .context(|| "kill a stuck shim".into())?;
+                    process::wait_exit_blocking(handle.as_fd(), SHIM_EXIT_TIMEOUT_MS)
+                        .context(|| "wait for a stuck shim".into())?;
                 }
                 Ok(())
             }
             // Prevent any later claim.
-            _ => {
-                records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned).map(|_| ()).context(|| "abandon a container".into())
-            }
+            _ => records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned)
+                .map(|_| ())
+                .context(|| "abandon a container".into()),
         }
     }
 
@@ -275,7 +294,12 @@ impl ContainerHandle {
     pub fn record_start_error(&self, reason: String) -> Result<(), Error> {
         let step = || "abandon a container".into();
         if records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned).context(step)? {
-            records::write(&self.directory.join(records::EXIT), &Exit::start_error(reason, clock::now()), true).context(step)?;
+            records::write(
+                &self.directory.join(records::EXIT),
+                &Exit::start_error(reason, clock::now()),
+                true,
+            )
+            .context(step)?;
         }
         Ok(())
     }
@@ -288,7 +312,8 @@ impl ContainerHandle {
     pub fn finalize(&self, layout: &Layout) -> Result<Exit, Error> {
         // Skip the write in the common case that a claim exists.
         if read::<Claim>(&self.directory, records::SHIM)?.is_none() {
-            records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned).context(|| "abandon a container".into())?;
+            records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned)
+                .context(|| "abandon a container".into())?;
         }
         wait_for_shim(&self.directory)?;
         match self.exit()? {
@@ -313,7 +338,11 @@ impl ContainerHandle {
     /// Fails if the record cannot be read or the signal cannot be sent.
     pub fn kill(&self) -> Result<Option<OwnedFd>, Error> {
         let step = || format!("kill container {}", self.intent.spec.id);
-        let Some(handle) = self.init_process()?.map(|init| init.open()).transpose().context(step)?.flatten() else { return Ok(None) };
+        let Some(handle) =
+            self.init_process()?.map(|init| init.open()).transpose().context(step)?.flatten()
+        else {
+            return Ok(None);
+        };
         process::send_signal(handle.as_fd(), libc::SIGKILL).context(step)?;
         Ok(Some(handle))
     }
@@ -325,7 +354,10 @@ impl ContainerHandle {
     /// Fails if the record cannot be read or the signal cannot be sent.
     pub fn signal(&self, signal: i32) -> Result<(), Error> {
         if let Some(running) = read::<Running>(&self.directory, records::RUNNING)? {
-            running.init.signal(signal).context(|| format!("signal container {}", self.intent.spec.id))?;
+            running
+                .init
+                .signal(signal)
+                .context(|| format!("signal container {}", self.intent.spec.id))?;
         }
         Ok(())
     }
@@ -337,8 +369,14 @@ impl ContainerHandle {
 ///
 /// Fails if it is still alive after `KILLED_CONTAINER_TIMEOUT`.
 pub async fn wait_killed(container: &str, process: OwnedFd) -> Result<(), Error> {
-    let stuck = |_| Error::Failed(format!("container {container} did not exit after SIGKILL; check for an unresponsive filesystem"));
-    let result = tokio::time::timeout(KILLED_CONTAINER_TIMEOUT, process::wait_exit(process)).await.map_err(stuck)?;
+    let stuck = |_| {
+        Error::Failed(format!(
+            "container {container} did not exit after SIGKILL; check for an unresponsive filesystem"
+        ))
+    };
+    let result = tokio::time::timeout(KILLED_CONTAINER_TIMEOUT, process::wait_exit(process))
+        .await
+        .map_err(stuck)?;
     result.context(|| format!("wait for container {container}"))
 }
 
@@ -399,7 +437,8 @@ fn mark_lost(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Exit,
     hierarchy::remove(layout, &intent.cgroup)?;
     rootfs_pool::discard(&intent.root);
     let exit = Exit::lost(running.map(|running| running.started_at), clock::now());
-    records::write(&directory.join(records::EXIT), &exit, true).context(|| "write exit.json".into())?;
+    records::write(&directory.join(records::EXIT), &exit, true)
+        .context(|| "write exit.json".into())?;
     Ok(exit)
 }
 
@@ -418,5 +457,6 @@ fn is_shim_alive(shim: &ProcessIdentity) -> Result<bool, Error> {
 }
 
 fn read<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, Error> {
-    records::read(&directory.join(name)).context(|| format!("read {name} of {}", directory.display()))
+    records::read(&directory.join(name))
+        .context(|| format!("read {name} of {}", directory.display()))
 }

@@ -21,6 +21,9 @@ use std::{
     time::Duration,
 };
 
+use piecework_fs::remove_tree;
+use tokio::time::{Instant, timeout, timeout_at};
+
 use self::launch::{ContainerHandle, Reports};
 use super::{
     Shared,
@@ -33,9 +36,10 @@ use super::{
         tmpfs,
     },
 };
-use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus, error::Context as _, shim::stdio::log};
-use piecework_fs::remove_tree;
-use tokio::time::{Instant, timeout, timeout_at};
+use crate::{
+    ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus,
+    error::Context as _, shim::stdio::log,
+};
 
 /// How long a shim gets to start its container. After that it is killed and the container is lost.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -48,7 +52,8 @@ const STATUS_START_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_ORPHAN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The start error for a container whose shim exited before claiming it.
-const SHIM_VANISHED: &str = "the shim exited before starting the container: see spawner.log in the runtime's directory";
+const SHIM_VANISHED: &str =
+    "the shim exited before starting the container: see spawner.log in the runtime's directory";
 /// Launch attempts for an unclaimed container. Requests are lost if the spawner is killed.
 const MAX_LAUNCH_ATTEMPTS: usize = 3;
 /// Exited attempts kept per container. A restarted agent needs them to compute the restart backoff.
@@ -56,7 +61,10 @@ const MAX_RETAINED_ATTEMPTS: usize = 16;
 
 impl Shared {
     /// Starts the container unless its id was started before.
-    pub(super) async fn start(self: &Arc<Self>, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
+    pub(super) async fn start(
+        self: &Arc<Self>,
+        spec: &ContainerSpec,
+    ) -> Result<ContainerStatus, Error> {
         let sandbox_lock = self.locks.sandbox(&spec.sandbox);
         let _sandbox_guard = sandbox_lock.read().await;
         let container_lock = self.locks.container(&spec.id);
@@ -96,21 +104,34 @@ impl Shared {
                     Err(error) if error.is_transient() => return Err(error),
                     other => other,
                 };
-                handle.record_start_error(launch_result.err().map_or_else(|| SHIM_VANISHED.to_owned(), |error| error.to_string()))?;
+                handle.record_start_error(
+                    launch_result
+                        .err()
+                        .map_or_else(|| SHIM_VANISHED.to_owned(), |error| error.to_string()),
+                )?;
                 state = handle.resolve_state(&self.layout).await?;
             }
         }
-        let state = state.ok_or_else(|| Error::Failed(format!("container {} was neither started nor abandoned", spec.id)))?;
+        let state = state.ok_or_else(|| {
+            Error::Failed(format!("container {} was neither started nor abandoned", spec.id))
+        })?;
         Ok(build_status(&handle, state))
     }
 
     /// Resolves the state, retrying transient errors such as `EMFILE`, because the caller takes an
     /// error to mean that nothing is running.
-    async fn resolve_launched(&self, handle: &ContainerHandle) -> Result<Option<ContainerState>, Error> {
+    async fn resolve_launched(
+        &self,
+        handle: &ContainerHandle,
+    ) -> Result<Option<ContainerState>, Error> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             match handle.resolve_state(&self.layout).await {
-                Err(error) if error.is_transient() && handle.is_claimed() && Instant::now() < deadline => tokio::time::sleep(READ_RETRY_INTERVAL).await,
+                Err(error)
+                    if error.is_transient() && handle.is_claimed() && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(READ_RETRY_INTERVAL).await
+                }
                 settled => return settled,
             }
         }
@@ -124,7 +145,11 @@ impl Shared {
     }
 
     /// Waits for the first report from the shim in `pending_launch`, or from a new one.
-    async fn launch(self: &Arc<Self>, handle: &ContainerHandle, mut pending_launch: Option<Result<UnixStream, Error>>) -> Result<(), Error> {
+    async fn launch(
+        self: &Arc<Self>,
+        handle: &ContainerHandle,
+        mut pending_launch: Option<Result<UnixStream, Error>>,
+    ) -> Result<(), Error> {
         for _ in 0..MAX_LAUNCH_ATTEMPTS {
             let report = match pending_launch.take() {
                 Some(report) => report?,
@@ -154,17 +179,21 @@ impl Shared {
     /// runs.
     fn write_intent(&self, spec: &ContainerSpec) -> Result<ContainerHandle, Error> {
         let sandbox_directory = self.directories.sandbox(&spec.sandbox)?;
-        let sandbox = sandbox::read_record(&sandbox_directory)?.ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
+        let sandbox = sandbox::read_record(&sandbox_directory)?
+            .ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
         if let Some(controller) = hierarchy::missing_controller(&self.layout, &spec.resources) {
             tracing::warn!(
                 container = spec.id,
-                "the {controller} limit is not enforced: run as root, or as a user service with the controller listed in Delegate= of user@.service"
+                "the {controller} limit is not enforced: run as root, or as a user service with \
+                 the controller listed in Delegate= of user@.service"
             );
         }
         if spec.target_container.is_some() && self.layout == Layout::Absent {
             // Cgroups are the only way to tell its processes from the target's when it exits.
-            return Err(Error::Unsupported("targetContainerName needs cgroups; run piecework as root".into()));
+            return Err(Error::Unsupported(
+                "targetContainerName needs cgroups; run piecework as root".into(),
+            ));
         }
         propagation::check(&spec.mounts)?;
         self.network.netns_pool.check_container(&sandbox.spec, spec);
@@ -177,14 +206,24 @@ impl Shared {
                 }
                 holder
             }
-            Some(other) => Some(self.find_container(other)?.init_process()?.ok_or_else(|| Error::NotFound(other.clone()))?),
+            Some(other) => Some(
+                self.find_container(other)?
+                    .init_process()?
+                    .ok_or_else(|| Error::NotFound(other.clone()))?,
+            ),
             None => None,
         };
-        let shared_cgroup = self.shared_cgroup.path(&self.directories, &self.layout, &spec.security, sandbox.spec.share_processes)?;
+        let shared_cgroup = self.shared_cgroup.path(
+            &self.directories,
+            &self.layout,
+            &spec.security,
+            sandbox.spec.share_processes,
+        )?;
         if spec.attempt > 0
             && let Err(error) = self.prune_earlier_attempts(spec)
         {
-            tracing::warn!(container = spec.id, %error, "failed to remove earlier container attempts; they remain until the Pod is removed");
+            tracing::warn!(container = spec.id, %error, "failed to remove earlier container attempts; \
+                 they remain until the Pod is removed");
         }
         spec.create_log_directory()?;
         // Detect disk errors here, because a failure in the shim would use up an attempt.
@@ -197,7 +236,10 @@ impl Shared {
             rootfs_pool::create_unpooled(&root).inspect_err(|_| rootfs_pool::discard(&root))?;
         }
         let intent = Intent {
-            spec: ContainerSpec { rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(), ..spec.clone() },
+            spec: ContainerSpec {
+                rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(),
+                ..spec.clone()
+            },
             namespaces: PinnedNamespaces::from_spec(&sandbox_directory, &sandbox.spec).paths(),
             shared_memory: shared_memory::mount_point(&sandbox_directory, &sandbox.spec),
             shared_etc: shared_etc::directory(&sandbox_directory),
@@ -223,7 +265,9 @@ impl Shared {
     /// loop cannot fill the disk. Blocking.
     fn prune_earlier_attempts(&self, spec: &ContainerSpec) -> Result<(), Error> {
         let mut earlier = open_containers(&self.directories.sandbox(&spec.sandbox)?)?;
-        earlier.retain(|handle| handle.intent.spec.name == spec.name && handle.intent.spec.attempt < spec.attempt);
+        earlier.retain(|handle| {
+            handle.intent.spec.name == spec.name && handle.intent.spec.attempt < spec.attempt
+        });
         earlier.sort_by_key(|handle| Reverse(handle.intent.spec.attempt));
         for (index, ContainerHandle { directory, intent }) in earlier.into_iter().enumerate() {
             if launch::recorded_exit(&directory)?.is_none() {
@@ -261,10 +305,12 @@ impl Shared {
         let missing = || Error::NotFound(id.to_owned());
         let cached = self.index().get(id).cloned();
         if let Some(sandbox) = cached {
-            return ContainerHandle::open(self.directories.container(&sandbox, id)?)?.ok_or_else(missing);
+            return ContainerHandle::open(self.directories.container(&sandbox, id)?)?
+                .ok_or_else(missing);
         }
         for sandbox in list_names(&self.directories.sandboxes())? {
-            if let Some(handle) = ContainerHandle::open(self.directories.container(&sandbox, id)?)? {
+            if let Some(handle) = ContainerHandle::open(self.directories.container(&sandbox, id)?)?
+            {
                 self.index().insert(id.to_owned(), sandbox);
                 return Ok(handle);
             }
@@ -301,16 +347,32 @@ impl Shared {
     ///
     /// Omits containers that this process is starting, and those still starting
     /// `STATUS_START_TIMEOUT` after `started_at`. `start` finds both.
-    pub(super) async fn status(&self, record: &SandboxRecord, started_at: Instant) -> Result<SandboxStatus, Error> {
+    pub(super) async fn status(
+        &self,
+        record: &SandboxRecord,
+        started_at: Instant,
+    ) -> Result<SandboxStatus, Error> {
         let mut containers = BTreeMap::new();
         for id in list_names(&self.directories.containers(&record.spec.id)?)? {
             let lock = self.locks.container(&id);
             let Ok(_guard) = lock.try_write() else { continue };
-            let Some(handle) = ContainerHandle::open(self.directories.container(&record.spec.id, &id)?)? else { continue };
-            let Ok(result) = timeout_at(started_at + STATUS_START_TIMEOUT, handle.wait_for_start()).await else { continue };
+            let Some(handle) =
+                ContainerHandle::open(self.directories.container(&record.spec.id, &id)?)?
+            else {
+                continue;
+            };
+            let Ok(result) =
+                timeout_at(started_at + STATUS_START_TIMEOUT, handle.wait_for_start()).await
+            else {
+                continue;
+            };
             result?;
             // An unkillable orphan must not block the status of other containers.
-            let settled = timeout_at((started_at + STATUS_START_TIMEOUT).max(Instant::now() + STATUS_ORPHAN_TIMEOUT), handle.resolve_state(&self.layout)).await;
+            let settled = timeout_at(
+                (started_at + STATUS_START_TIMEOUT).max(Instant::now() + STATUS_ORPHAN_TIMEOUT),
+                handle.resolve_state(&self.layout),
+            )
+            .await;
             if let Some(state) = settled.unwrap_or_else(|_| handle.last_running_state())? {
                 containers.insert(id, build_status(&handle, state));
             }
@@ -345,7 +407,11 @@ impl Shared {
 
     /// Removes the sandbox. If `kill_first` is set and containers are running, only kills them and
     /// returns their IDs and init pidfds. Blocking.
-    fn remove_or_kill(self: &Arc<Self>, id: &str, kill_first: bool) -> Result<Vec<(String, OwnedFd)>, Error> {
+    fn remove_or_kill(
+        self: &Arc<Self>,
+        id: &str,
+        kill_first: bool,
+    ) -> Result<Vec<(String, OwnedFd)>, Error> {
         let directory = self.directories.sandbox(id)?;
         if !directory.exists() {
             // A failed creation may have leaked its address.
@@ -361,7 +427,8 @@ impl Shared {
             return Ok(dying);
         }
         let record = sandbox::read_record(&directory)?;
-        let exits = if live.is_empty() { exited } else { terminate_all(self.host(), &directory, true)? };
+        let exits =
+            if live.is_empty() { exited } else { terminate_all(self.host(), &directory, true)? };
         for (container, exit) in exits {
             // Save the exit for waiters before the record is deleted.
             if let Some((_, saved_exit)) = self.waiters().get_mut(&container) {
@@ -407,7 +474,11 @@ fn partition_exited(sandbox: &Path) -> Result<(Exits, Vec<ContainerHandle>), Err
 
 /// Kills a sandbox's containers, waits for their shims and returns the exits. `own_cgroups` means
 /// that no other sandbox uses the same cgroup paths.
-pub(super) fn terminate_all(host: HostContext<'_>, sandbox: &Path, own_cgroups: bool) -> Result<Exits, Error> {
+pub(super) fn terminate_all(
+    host: HostContext<'_>,
+    sandbox: &Path,
+    own_cgroups: bool,
+) -> Result<Exits, Error> {
     let (mut exits, live) = partition_exited(sandbox)?;
     // Kill all before waiting, so that the shims finish in parallel.
     for handle in &live {
@@ -466,11 +537,13 @@ fn build_status(handle: &ContainerHandle, state: ContainerState) -> ContainerSta
 /// Returns the sorted entry names of a directory, or none if it does not exist.
 pub(crate) fn list_names(directory: &Path) -> Result<Vec<String>, Error> {
     // Fail on any error, because a container whose intent is skipped would run again.
-    let entries = match fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        result => result.context(|| format!("list {}", directory.display()))?,
-    };
-    let mut names: Vec<String> = entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    let entries =
+        match fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+            result => result.context(|| format!("list {}", directory.display()))?,
+        };
+    let mut names: Vec<String> =
+        entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     Ok(names)
 }

@@ -12,9 +12,14 @@ use crate::{Error, Mount, Propagation, error::Context as _, linux::rootless, mou
 /// Fails if its host mount cannot be found or is not shared.
 pub fn check(volumes: &[Mount]) -> Result<(), Error> {
     for mount in volumes.iter().filter(|mount| mount.propagation == Propagation::Bidirectional) {
-        let sub_path = mount.sub_path.as_ref().map(|path| mount.source.join(path)).filter(|sub_path| sub_path.exists());
+        let sub_path = mount
+            .sub_path
+            .as_ref()
+            .map(|path| mount.source.join(path))
+            .filter(|sub_path| sub_path.exists());
         let source = sub_path.as_ref().unwrap_or(&mount.source);
-        let host_mount = mounts::find_containing(source).context(|| format!("find the mount of {}", source.display()))?;
+        let host_mount = mounts::find_containing(source)
+            .context(|| format!("find the mount of {}", source.display()))?;
         if let Some(reason) = rejection_reason(mount, &host_mount, rootless::is_active()) {
             return Err(Error::Unsupported(reason));
         }
@@ -33,7 +38,10 @@ fn rejection_reason(mount: &Mount, host_mount: &mounts::Mount, rootless: bool) -
     } else {
         format!("run `mount --make-shared {mount_point}` on the node")
     };
-    Some(format!("path {source} is mounted on {mount_point} but it is not a shared mount, which Bidirectional propagation needs: {advice}"))
+    Some(format!(
+        "path {source} is mounted on {mount_point} but it is not a shared mount, which \
+         Bidirectional propagation needs: {advice}"
+    ))
 }
 
 #[cfg(test)]
@@ -44,11 +52,19 @@ mod tests {
     fn bidirectional_requires_a_shared_mount() {
         let mount = Mount { source: "/data/x".into(), ..Mount::default() };
         let advice = |shared: bool, rootless: bool| {
-            let host_mount = mounts::Mount { mount_point: "/data".into(), shared, ..mounts::Mount::default() };
-            rejection_reason(&mount, &host_mount, rootless).and_then(|reason| reason.rsplit(": ").next().map(str::to_owned))
+            let host_mount =
+                mounts::Mount { mount_point: "/data".into(), shared, ..mounts::Mount::default() };
+            rejection_reason(&mount, &host_mount, rootless)
+                .and_then(|reason| reason.rsplit(": ").next().map(str::to_owned))
         };
         assert_eq!((advice(true, false), advice(true, true)), (None, None));
-        assert_eq!(advice(false, false).as_deref(), Some("run `mount --make-shared /data` on the node"));
-        assert_eq!(advice(false, true).as_deref(), Some("run piecework as root to share mounts with the host"));
+        assert_eq!(
+            advice(false, false).as_deref(),
+            Some("run `mount --make-shared /data` on the node")
+        );
+        assert_eq!(
+            advice(false, true).as_deref(),
+            Some("run piecework as root to share mounts with the host")
+        );
     }
 }

@@ -11,7 +11,9 @@ use std::{
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
-use crate::{Error, Terminal, error::Context as _, shim::stdio::terminal, sys::reactor::RegisteredFd};
+use crate::{
+    Error, Terminal, error::Context as _, shim::stdio::terminal, sys::reactor::RegisteredFd,
+};
 
 /// A PTY master. Dropping the last clone hangs up the session.
 #[derive(Debug, Clone)]
@@ -25,7 +27,10 @@ impl PseudoTerminal {
     /// Fails if it cannot be made non-blocking or registered with the reactor.
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
         fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        Ok(PseudoTerminal(Arc::new(RegisteredFd::new(fd, Interest::READABLE | Interest::WRITABLE)?)))
+        Ok(PseudoTerminal(Arc::new(RegisteredFd::new(
+            fd,
+            Interest::READABLE | Interest::WRITABLE,
+        )?)))
     }
 }
 
@@ -36,7 +41,11 @@ impl Terminal for PseudoTerminal {
 }
 
 impl AsyncRead for PseudoTerminal {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         loop {
             let mut guard = ready!(self.0.poll_read_ready(context))?;
             let read = guard.try_io(|fd| {
@@ -49,7 +58,9 @@ impl AsyncRead for PseudoTerminal {
                     return Poll::Ready(Ok(()));
                 }
                 // `EIO` means that the last slave fd was closed.
-                Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(Ok(())),
+                Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => {
+                    return Poll::Ready(Ok(()));
+                }
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(Err(error)) => return Poll::Ready(Err(error)),
                 Err(_not_ready) => {}
@@ -59,10 +70,15 @@ impl AsyncRead for PseudoTerminal {
 }
 
 impl AsyncWrite for PseudoTerminal {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         loop {
             let mut guard = ready!(self.0.poll_write_ready(context))?;
-            let written = guard.try_io(|fd| nix::unistd::write(fd.get_ref(), bytes).map_err(io::Error::from));
+            let written =
+                guard.try_io(|fd| nix::unistd::write(fd.get_ref(), bytes).map_err(io::Error::from));
             match written {
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(result) => return Poll::Ready(result),

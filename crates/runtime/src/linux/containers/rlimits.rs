@@ -53,8 +53,8 @@ impl FromStr for Rlimit {
     }
 }
 
-/// Raises this process's hard limits to cover `limits`, so that a limit that cannot be granted fails
-/// the agent's start instead of every container's.
+/// Raises this process's hard limits to cover `limits`, so that a limit that cannot be granted
+/// fails the agent's start instead of every container's.
 ///
 /// # Errors
 ///
@@ -62,12 +62,15 @@ impl FromStr for Rlimit {
 pub fn reserve(limits: &[Rlimit]) -> Result<(), Error> {
     for limit in limits {
         let name = limit.kind.to_ascii_lowercase();
-        let resource = resource(&limit.kind).ok_or_else(|| Error::Failed(format!("unknown limit {name:?}")))?;
-        let (soft, hard) = getrlimit(resource).map_err(|error| Error::Failed(format!("read the limit {name}: {error}")))?;
+        let resource = resource(&limit.kind)
+            .ok_or_else(|| Error::Failed(format!("unknown limit {name:?}")))?;
+        let (soft, hard) = getrlimit(resource)
+            .map_err(|error| Error::Failed(format!("read the limit {name}: {error}")))?;
         setrlimit(resource, soft, hard.max(limit.hard)).map_err(|error| {
             Error::Unsupported(format!(
-                "--default-ulimit {name} exceeds this process's hard limit of {hard}, which cannot be raised ({error}); \
-                 lower the flag or start piecework with a higher limit"
+                "--default-ulimit {name} exceeds this process's hard limit of {hard}, which \
+                 cannot be raised ({error}); lower the flag or start piecework with a higher \
+                 limit"
             ))
         })?;
     }
@@ -81,15 +84,18 @@ pub fn reserve(limits: &[Rlimit]) -> Result<(), Error> {
 /// Fails if a resource is unknown or `setrlimit` fails.
 pub fn apply(limits: &[Rlimit]) -> Result<(), String> {
     // Each is set only once, because raising a hard limit again requires CAP_SYS_RESOURCE.
-    let limits: BTreeMap<&str, &Rlimit> = limits.iter().map(|limit| (limit.kind.as_str(), limit)).collect();
+    let limits: BTreeMap<&str, &Rlimit> =
+        limits.iter().map(|limit| (limit.kind.as_str(), limit)).collect();
     if !limits.contains_key("NOFILE") {
         let set = |hard: u64| setrlimit(Resource::RLIMIT_NOFILE, hard.min(OPEN_FILES_SOFT), hard);
         let result = set(OPEN_FILES_HARD).or_else(|_| set(getrlimit(Resource::RLIMIT_NOFILE)?.1));
         result.map_err(|error| format!("set the limit NOFILE: {error}"))?;
     }
     for (kind, limit) in limits {
-        let resource = resource(kind).ok_or_else(|| format!("resource limit {kind:?} is not known"))?;
-        setrlimit(resource, limit.soft, limit.hard).map_err(|error| format!("set the limit {kind}: {error}"))?;
+        let resource =
+            resource(kind).ok_or_else(|| format!("resource limit {kind:?} is not known"))?;
+        setrlimit(resource, limit.soft, limit.hard)
+            .map_err(|error| format!("set the limit {kind}: {error}"))?;
     }
     Ok(())
 }
@@ -123,12 +129,15 @@ mod tests {
 
     #[test]
     fn parses_dockers_syntax() {
-        for (text, kind, soft, hard) in
-            [("nofile=5", "NOFILE", 5, 5), ("core=0:unlimited", "CORE", 0, RLIM_INFINITY), ("stack=8:-1", "STACK", 8, RLIM_INFINITY)]
-        {
+        for (text, kind, soft, hard) in [
+            ("nofile=5", "NOFILE", 5, 5),
+            ("core=0:unlimited", "CORE", 0, RLIM_INFINITY),
+            ("stack=8:-1", "STACK", 8, RLIM_INFINITY),
+        ] {
             assert_eq!(text.parse(), Ok(Rlimit { kind: kind.into(), soft, hard }));
         }
-        for text in ["", "nofile", "nofile=", "files=5", "nofile=6:5", "nofile=1:2:3", "nofile=-2"] {
+        for text in ["", "nofile", "nofile=", "files=5", "nofile=6:5", "nofile=1:2:3", "nofile=-2"]
+        {
             assert!(text.parse::<Rlimit>().is_err(), "{text}");
         }
     }

@@ -27,6 +27,7 @@ use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs},
 };
+use piecework_fs::remove_tree;
 
 use crate::{
     ContainerSpec, Error, Mount, SandboxSpec, clock,
@@ -34,7 +35,6 @@ use crate::{
     linux::{rootless, state::directories::Directories},
     shim::rootfs::safe_path,
 };
-use piecework_fs::remove_tree;
 
 /// How long an unused overlay is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,7 +96,11 @@ impl RootfsPool {
     ///
     /// Fails if the directories or layer locks cannot be set up, or a host-root overlay cannot be
     /// mounted.
-    pub fn take(&self, directories: &Directories, spec: &ContainerSpec) -> Result<Option<PathBuf>, Error> {
+    pub fn take(
+        &self,
+        directories: &Directories,
+        spec: &ContainerSpec,
+    ) -> Result<Option<PathBuf>, Error> {
         let uses_host_root = spec.layers.iter().any(|layer| is_host_root(layer));
         if !uses_host_root && spec.security.may_mount() {
             return Ok(None);
@@ -104,33 +108,58 @@ impl RootfsPool {
         let mount_points = required_mount_points(spec);
         if !uses_host_root {
             let mut state = self.state();
-            if let Some(index) = state.idle.iter().position(|root| root.layers == spec.layers && root.mount_points == mount_points) {
+            if let Some(index) = state
+                .idle
+                .iter()
+                .position(|root| root.layers == spec.layers && root.mount_points == mount_points)
+            {
                 let root = state.idle.swap_remove(index);
                 let directory = root.directory.clone();
                 state.used.insert(directory.clone(), root);
                 return Ok(Some(directory));
             }
         }
-        let Some(root) = self.create(directories, &spec.layers, mount_points)? else { return Ok(None) };
+        let Some(root) = self.create(directories, &spec.layers, mount_points)? else {
+            return Ok(None);
+        };
         let directory = root.directory.clone();
         self.state().used.insert(directory.clone(), root);
         Ok(Some(directory))
     }
 
-    fn create(&self, directories: &Directories, layers: &[PathBuf], mount_points: Vec<String>) -> Result<Option<PooledRootfs>, Error> {
-        let directory = directories.roots().join(format!("prepared-{}-{}", process_token(), next_id()));
-        let is_safe = |path: &Path| path.to_str().is_some_and(|text| text.is_ascii() && !text.contains([',', ':', '\\']));
+    fn create(
+        &self,
+        directories: &Directories,
+        layers: &[PathBuf],
+        mount_points: Vec<String>,
+    ) -> Result<Option<PooledRootfs>, Error> {
+        let directory =
+            directories.roots().join(format!("prepared-{}-{}", process_token(), next_id()));
+        let is_safe = |path: &Path| {
+            path.to_str().is_some_and(|text| text.is_ascii() && !text.contains([',', ':', '\\']))
+        };
         let mut lower: Vec<&Path> = layers.iter().rev().map(PathBuf::as_path).collect();
         let base = directories.base();
         let uses_host_root = layers.iter().any(|layer| is_host_root(layer));
         if !lower.iter().copied().chain([base.as_path()]).all(is_safe) || !is_safe(&directory) {
             // The shim works around such paths with symlinks, but cannot for the host root, which
             // contains them.
-            let unsupported = || Error::Unsupported(format!("this image requires an ASCII data directory path without commas, colons or backslashes: {}", directory.display()));
+            let unsupported = || {
+                Error::Unsupported(format!(
+                    "this image requires an ASCII data directory path without commas, colons or \
+                     backslashes: {}",
+                    directory.display()
+                ))
+            };
             return if uses_host_root { Err(unsupported()) } else { Ok(None) };
         }
         let view_path = directory.join(HOST_VIEW);
-        let host_view = if uses_host_root { HostRootView::mount(&view_path, &lower).context(|| "mount a view of the host's root filesystem".into())? } else { None };
+        let host_view = if uses_host_root {
+            HostRootView::mount(&view_path, &lower)
+                .context(|| "mount a view of the host's root filesystem".into())?
+        } else {
+            None
+        };
         if host_view.is_some() {
             lower = vec![&view_path];
         }
@@ -159,27 +188,47 @@ impl RootfsPool {
             fs::create_dir_all(path).context(step)?;
         }
         fs::set_permissions(&upper, fs::Permissions::from_mode(0o755)).context(step)?;
-        let result = mount(Some("overlay"), &mounted, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
+        let result = mount(
+            Some("overlay"),
+            &mounted,
+            Some("overlay"),
+            MsFlags::empty(),
+            Some(options.as_str()),
+        );
         drop(host_view);
         if let Err(error) = result {
             // The kernel or filesystem lacks support. The shim retries and reports any error.
             let _ = remove_tree(&directory);
-            return if uses_host_root { Err(io::Error::from(error)).context(step) } else { Ok(None) };
+            return if uses_host_root {
+                Err(io::Error::from(error)).context(step)
+            } else {
+                Ok(None)
+            };
         }
         for mount_point in &mount_points {
             // The shim reports conflicts with files in the image.
             let _ = safe_path::create_dir_all(&mounted, Path::new(mount_point));
         }
         let baseline = if uses_host_root { None } else { change_times(&directory).ok() };
-        Ok(Some(PooledRootfs { layers: layers.to_vec(), mount_points, directory, baseline, _locks: locks, idle_id: 0 }))
+        Ok(Some(PooledRootfs {
+            layers: layers.to_vec(),
+            mount_points,
+            directory,
+            baseline,
+            _locks: locks,
+            idle_id: 0,
+        }))
     }
 
     /// Pools or discards an overlay after all of its Pod's processes have exited. `isolated` means
     /// that no other process can hold its files open. Blocking.
     pub fn release(self: &Arc<Self>, directory: &Path, isolated: bool) {
         let pooled = self.state().used.remove(directory).filter(|_| isolated);
-        let clean =
-            pooled.filter(|root| root.baseline.as_ref().is_some_and(|before| change_times(directory).is_ok_and(|now| now == *before)));
+        let clean = pooled.filter(|root| {
+            root.baseline
+                .as_ref()
+                .is_some_and(|before| change_times(directory).is_ok_and(|now| now == *before))
+        });
         if let Some(mut root) = clean {
             root.idle_id = next_id();
             let idle_id = root.idle_id;
@@ -232,7 +281,9 @@ pub fn create_unpooled(root: &Path) -> Result<(), Error> {
         let path = root.join(name);
         let step = || format!("create {}", path.display());
         match fs::create_dir(&path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(step),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                return Err(error).context(step);
+            }
             _ => {}
         }
         // The upper directory's mode becomes the mode of the container's `/`.
@@ -263,7 +314,13 @@ impl HostRootView {
         let lower: Vec<String> = lower.iter().map(|path| path.display().to_string()).collect();
         fs::create_dir_all(directory)?;
         let options = format!("lowerdir={}", lower.join(":"));
-        mount(Some("overlay"), directory, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str()))?;
+        mount(
+            Some("overlay"),
+            directory,
+            Some("overlay"),
+            MsFlags::MS_RDONLY,
+            Some(options.as_str()),
+        )?;
         Ok(Some(HostRootView(directory.to_owned())))
     }
 }
@@ -272,7 +329,11 @@ impl Drop for HostRootView {
     /// An overlay stacked on the view keeps it alive after the unmount.
     fn drop(&mut self) {
         if let Err(error) = umount2(&self.0, MntFlags::MNT_DETACH) {
-            tracing::warn!(%error, directory = %self.0.display(), "failed to unmount the host root view");
+            tracing::warn!(
+                %error,
+                directory = %self.0.display(),
+                "failed to unmount the host root view"
+            );
         }
     }
 }
@@ -293,7 +354,9 @@ fn process_token() -> i128 {
 /// Returns whether an exited container's rootfs might be reusable. If it contains files it is not,
 /// and the shim can free the space right away.
 pub fn may_be_reusable(directory: &Path) -> bool {
-    let only_directories = |entries: ChangeTimes| entries.iter().all(|(_, _, (mode, _, _))| mode & libc::S_IFMT == libc::S_IFDIR);
+    let only_directories = |entries: ChangeTimes| {
+        entries.iter().all(|(_, _, (mode, _, _))| mode & libc::S_IFMT == libc::S_IFDIR)
+    };
     directory.join(MOUNTED).exists() && change_times(directory).is_ok_and(only_directories)
 }
 
@@ -303,28 +366,44 @@ pub fn discard(directory: &Path) {
     for mounted in [MOUNTED, HOST_VIEW] {
         match umount2(&directory.join(mounted), MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
-            Err(error) => tracing::warn!(%error, directory = %directory.display(), "failed to unmount a rootfs"),
+            Err(error) => {
+                tracing::warn!(
+                    %error,
+                    directory = %directory.display(),
+                    "failed to unmount a rootfs"
+                )
+            }
         }
     }
     if let Err(error) = remove_tree(directory)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, directory = %directory.display(), "failed to delete a rootfs; will retry at the next start");
+        tracing::warn!(
+            %error,
+            directory = %directory.display(),
+            "failed to delete a rootfs; will retry at the next start"
+        );
     }
 }
 
 /// Returns whether the container shares no namespace or directory with other Pods. Otherwise it
 /// could pass a rootfs fd over a Unix socket to a process that outlives the Pod.
 pub fn is_isolated(sandbox: &SandboxSpec, spec: &ContainerSpec) -> bool {
-    sandbox.own_network && !sandbox.host_pid && !sandbox.host_ipc && spec.mounts.iter().all(|mount| mount.pod_private)
+    sandbox.own_network
+        && !sandbox.host_pid
+        && !sandbox.host_ipc
+        && spec.mounts.iter().all(|mount| mount.pod_private)
 }
 
 /// Returns the sorted directories that the container's mounts need.
 fn required_mount_points(spec: &ContainerSpec) -> Vec<String> {
     let is_directory = |mount: &&Mount| mount.sub_path.is_none() && mount.source.is_dir();
     let mounts = spec.mounts.iter().filter(is_directory).map(|mount| &mount.target);
-    let is_safe = |mount_point: &&String| !Path::new(mount_point).components().any(|part| part == Component::ParentDir);
-    let mut mount_points: Vec<String> = mounts.chain(&spec.image_volumes).filter(is_safe).cloned().collect();
+    let is_safe = |mount_point: &&String| {
+        !Path::new(mount_point).components().any(|part| part == Component::ParentDir)
+    };
+    let mut mount_points: Vec<String> =
+        mounts.chain(&spec.image_volumes).filter(is_safe).cloned().collect();
     mount_points.sort();
     mount_points
 }
@@ -346,7 +425,11 @@ fn change_times(directory: &Path) -> io::Result<ChangeTimes> {
                 pending.push(entry?.path());
             }
         }
-        entries.push((path, (metadata.ctime(), metadata.ctime_nsec()), (metadata.mode(), metadata.uid(), metadata.gid())));
+        entries.push((
+            path,
+            (metadata.ctime(), metadata.ctime_nsec()),
+            (metadata.mode(), metadata.uid(), metadata.gid()),
+        ));
         if entries.len() + pending.len() > MAX_ENTRIES {
             return Err(io::Error::other("too many entries in the upper directory"));
         }

@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use super::{BRIDGE_NF_SYSCTL, Network, Subnet, enable_forwarding, disable_accept_ra, link, netlink::Netlink, nft, list_veths, rules};
+use super::{
+    BRIDGE_NF_SYSCTL, Network, Subnet, disable_accept_ra, enable_forwarding, link, list_veths,
+    netlink::Netlink, nft, rules,
+};
 use crate::{Error, bridge_netns, error::Context as _, forwarding::Forwarding};
 
 impl Network {
@@ -13,7 +16,10 @@ impl Network {
         let mut netlink = Netlink::open().context(step)?;
         let existed = netlink.index(&name).context(step)?.is_some();
         netlink.add_bridge(&name, self.directories.bridge_address()).context(step)?;
-        let index = netlink.index(&name).context(step)?.ok_or_else(|| Error::Failed(format!("bridge {name} vanished")))?;
+        let index = netlink
+            .index(&name)
+            .context(step)?
+            .ok_or_else(|| Error::Failed(format!("bridge {name} vanished")))?;
         netlink.add_address(index, subnet.gateway(), subnet.prefix).context(step)?;
         bridge_netns::run(|| {
             disable_accept_ra(&name);
@@ -26,7 +32,9 @@ impl Network {
         // work during a restart.
         let has_rules = if existed { nft::has_chain(&table, rules::LAST_CHAIN) } else { Ok(false) };
         let target = rules::RuleTarget { table: &table, bridge: &name, subnet };
-        let installed = has_rules.and_then(|present| if present { Ok(()) } else { nft::run(&rules::install(target, &Forwarding::default())) });
+        let installed = has_rules.and_then(|present| {
+            if present { Ok(()) } else { nft::run(&rules::install(target, &Forwarding::default())) }
+        });
         match installed {
             Err(Error::Unsupported(text)) => tracing::warn!("{text}"),
             result => result?,
@@ -57,7 +65,10 @@ impl Network {
         tracing::warn!("Pod network bridge {name} was removed externally; recreating it");
         let bridge = self.create_bridge(subnet)?;
         for host_veth in list_veths(&self.directories)? {
-            match netlink.attach_to_bridge(&host_veth, bridge).and_then(|()| link::enable_hairpin_if_needed(&host_veth, &mut netlink)) {
+            match netlink
+                .attach_to_bridge(&host_veth, bridge)
+                .and_then(|()| link::enable_hairpin_if_needed(&host_veth, &mut netlink))
+            {
                 // The Pod was just removed.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
                 result => result.context(step)?,

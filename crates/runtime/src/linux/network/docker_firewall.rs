@@ -13,7 +13,10 @@ use crate::{bridge_netns, forwarding::AddressRange};
 /// port, or comes from the Pods of other nodes. Failures are logged.
 pub fn allow(bridge: &str, pod_networks: &BTreeSet<AddressRange>) {
     // Spelled as `iptables -S` prints them.
-    let mut rules = vec![format!("-i {bridge}"), format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT")];
+    let mut rules = vec![
+        format!("-i {bridge}"),
+        format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"),
+    ];
     rules.extend(pod_networks.iter().map(|network| format!("-s {network} -o {bridge}")));
     sync(bridge, &rules);
 }
@@ -30,14 +33,23 @@ fn sync(bridge: &str, matches: &[String]) {
     }
     // Without a working iptables, Docker has not set a policy either.
     let Ok(chain) = run_iptables("-S FORWARD") else { return };
-    let is_blocked = ["-P FORWARD DROP", "-A FORWARD -j DOCKER-USER"].iter().all(|rule| chain.lines().any(|line| line == *rule));
+    let is_blocked = ["-P FORWARD DROP", "-A FORWARD -j DOCKER-USER"]
+        .iter()
+        .all(|rule| chain.lines().any(|line| line == *rule));
     let suffix = format!(" -m comment --comment piecework-{bridge} -j ACCEPT");
-    let present: BTreeSet<&str> = chain.lines().filter_map(|line| line.strip_prefix("-A FORWARD ")?.strip_suffix(&suffix)).collect();
-    let desired: BTreeSet<&str> = matches.iter().map(String::as_str).filter(|_| is_blocked).collect();
-    for (operation, rules) in [("-A", desired.difference(&present)), ("-D", present.difference(&desired))] {
+    let present: BTreeSet<&str> = chain
+        .lines()
+        .filter_map(|line| line.strip_prefix("-A FORWARD ")?.strip_suffix(&suffix))
+        .collect();
+    let desired: BTreeSet<&str> =
+        matches.iter().map(String::as_str).filter(|_| is_blocked).collect();
+    for (operation, rules) in
+        [("-A", desired.difference(&present)), ("-D", present.difference(&desired))]
+    {
         for rule in rules {
             if let Err(error) = run_iptables(&format!("{operation} FORWARD {rule}{suffix}")) {
-                tracing::warn!(%error, operation, rule, "failed to update the FORWARD chain; Docker's DROP policy may block Pod traffic");
+                tracing::warn!(%error, operation, rule, "failed to update the FORWARD chain; Docker's DROP policy may block Pod \
+                     traffic");
             }
         }
     }
@@ -45,8 +57,12 @@ fn sync(bridge: &str, matches: &[String]) {
 
 fn run_iptables(arguments: &str) -> io::Result<String> {
     // In its own process group, so that Ctrl-C does not interrupt the cleanup.
-    let output =
-        Command::new("iptables").args(["-w", "5"]).args(arguments.split(' ')).env("PATH", search_path()).process_group(0).output()?;
+    let output = Command::new("iptables")
+        .args(["-w", "5"])
+        .args(arguments.split(' '))
+        .env("PATH", search_path())
+        .process_group(0)
+        .output()?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }

@@ -76,19 +76,28 @@ impl Network {
     /// # Errors
     ///
     /// Fails if the bridge is missing or full, or a netlink request fails.
-    pub fn attach(&self, link: Link, address: Ipv4Addr, host_netlink: &mut HostNetlink) -> Result<(), Error> {
+    pub fn attach(
+        &self,
+        link: Link,
+        address: Ipv4Addr,
+        host_netlink: &mut HostNetlink,
+    ) -> Result<(), Error> {
         let step = error_context(address);
         let mut netlink = Netlink::open_here().context(step)?;
         netlink.set_up(LOOPBACK_INDEX).context(step)?;
         let name = link.interface();
         // The primary link is created once, with the namespace, so skip the lookup, which takes the
         // RTNL lock.
-        let existing = if link == Link::Services { netlink.index(name).context(step)? } else { None };
+        let existing =
+            if link == Link::Services { netlink.index(name).context(step)? } else { None };
         let inner = match existing {
             Some(existing) => existing,
             None => {
                 self.create_veth_pair(link, address, host_netlink)?;
-                let index = netlink.index(name).context(step)?.ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
+                let index = netlink
+                    .index(name)
+                    .context(step)?
+                    .ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
                 // Without IPv6 announcements, an idle Pod sends nothing and its namespace stays
                 // reusable. This fails on hosts without IPv6.
                 let _ = netlink.disable_ipv6_link_local(index);
@@ -100,7 +109,13 @@ impl Network {
         self.configure_address(link, address, inner, &mut netlink)
     }
 
-    fn configure_address(&self, link: Link, address: Ipv4Addr, inner: u32, netlink: &mut Netlink) -> Result<(), Error> {
+    fn configure_address(
+        &self,
+        link: Link,
+        address: Ipv4Addr,
+        inner: u32,
+        netlink: &mut Netlink,
+    ) -> Result<(), Error> {
         let (subnet, services) = {
             let state = self.state();
             (state.subnet.ok_or_else(not_set_up)?, state.service_range)
@@ -113,11 +128,19 @@ impl Network {
             Link::Primary => vec![AddressRange::ALL],
             Link::Services => only_gateway.into_iter().chain(services).collect(),
         };
-        destinations.into_iter().try_for_each(|destination| netlink.add_onlink_route(inner, destination, gateway)).context(step)
+        destinations
+            .into_iter()
+            .try_for_each(|destination| netlink.add_onlink_route(inner, destination, gateway))
+            .context(step)
     }
 
     /// Creates a veth pair between the bridge and the calling thread's namespace.
-    fn create_veth_pair(&self, link: Link, address: Ipv4Addr, host_netlink: &mut HostNetlink) -> Result<(), Error> {
+    fn create_veth_pair(
+        &self,
+        link: Link,
+        address: Ipv4Addr,
+        host_netlink: &mut HostNetlink,
+    ) -> Result<(), Error> {
         let bridge = self.state().bridge.ok_or_else(not_set_up)?;
         let step = error_context(address);
         let netns = File::open("/proc/thread-self/ns/net").context(step)?;
@@ -126,9 +149,20 @@ impl Network {
             Link::Primary => self.directories.namespace_veth(netns.metadata().context(step)?.ino()),
             Link::Services => self.directories.veth(address),
         };
-        let add = |netlink: &mut Netlink| netlink.add_pair(&outer, bridge, link.interface(), hardware_address(address), netns.as_raw_fd());
+        let add = |netlink: &mut Netlink| {
+            netlink.add_pair(
+                &outer,
+                bridge,
+                link.interface(),
+                hardware_address(address),
+                netns.as_raw_fd(),
+            )
+        };
         let mut result = add(&mut host_netlink.0);
-        if result.as_ref().is_err_and(|error: &io::Error| error.raw_os_error() == Some(libc::EEXIST)) {
+        if result
+            .as_ref()
+            .is_err_and(|error: &io::Error| error.raw_os_error() == Some(libc::EEXIST))
+        {
             // A crash left an interface with the same address or inode number in its name.
             host_netlink.0.delete(&outer).context(step)?;
             result = add(&mut host_netlink.0);
@@ -136,7 +170,8 @@ impl Network {
         match result {
             Err(error) if error.raw_os_error() == Some(libc::EXFULL) => {
                 return Err(Error::Failed(format!(
-                    "bridge {} has no free port for {address} (the limit is 1023): wait for Pods to finish or use hostNetwork",
+                    "bridge {} has no free port for {address} (the limit is 1023): wait for Pods \
+                     to finish or use hostNetwork",
                     self.directories.bridge()
                 )));
             }
@@ -149,9 +184,21 @@ impl Network {
     pub fn take_pooled(&self, host_netlink: &mut HostNetlink) -> Option<PooledNetns> {
         let pooled = self.netns_pool.take()?;
         // `br_netfilter` may have been enabled since the namespace was created.
-        let ready =
-            pooled.namespace.metadata().and_then(|file| enable_hairpin_if_needed(&self.directories.namespace_veth(file.ino()), &mut host_netlink.0));
-        ready.inspect_err(|error| tracing::debug!(%error, "discarding a pooled network namespace whose interface is missing")).ok().map(|()| pooled)
+        let ready = pooled.namespace.metadata().and_then(|file| {
+            enable_hairpin_if_needed(
+                &self.directories.namespace_veth(file.ino()),
+                &mut host_netlink.0,
+            )
+        });
+        ready
+            .inspect_err(|error| {
+                tracing::debug!(
+                    %error,
+                    "discarding a pooled network namespace whose interface is missing"
+                )
+            })
+            .ok()
+            .map(|()| pooled)
     }
 
     /// Moves the calling thread into a pooled namespace and assigns `address`. Returns the
@@ -190,7 +237,9 @@ impl Network {
             netlink.delete_address(inner, address, HOST_PREFIX)?;
             Ok(netns_pool::is_untouched(&read("dev")?, &read("protocols")?))
         });
-        let untouched = untouched.inspect_err(|error| tracing::debug!(%address, %error, "failed to recycle a network namespace"));
+        let untouched = untouched.inspect_err(
+            |error| tracing::debug!(%address, %error, "failed to recycle a network namespace"),
+        );
         if untouched.unwrap_or(false) {
             self.netns_pool.put(pooled);
         } else if let Ok(file) = pooled.namespace.metadata() {
@@ -213,9 +262,16 @@ impl Network {
     pub(super) fn delete_lingering(&self, address: Ipv4Addr) {
         let Some((outer, index)) = self.state().lingering.remove(&address) else { return };
         // It is usually gone already, and its name or index may have been reused.
-        let delete = |mut netlink: Netlink| if netlink.index(&outer)? == Some(index) { netlink.delete_by_index(index) } else { Ok(()) };
+        let delete = |mut netlink: Netlink| {
+            if netlink.index(&outer)? == Some(index) {
+                netlink.delete_by_index(index)
+            } else {
+                Ok(())
+            }
+        };
         if let Err(error) = Netlink::open().and_then(delete) {
-            tracing::warn!(%address, %error, "failed to delete the previous Pod's interface; it may still respond to this address");
+            tracing::warn!(%address, %error, "failed to delete the previous Pod's interface; \
+                 it may still respond to this address");
         }
     }
 }
@@ -232,7 +288,9 @@ fn pod_interface(netlink: &mut Netlink) -> io::Result<u32> {
 /// Enables hairpin mode if `br_netfilter` is active. The bridge then performs DNAT itself, and must
 /// return packets to their source port when a Pod reaches itself through a Service.
 pub(super) fn enable_hairpin_if_needed(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
-    if !bridge_netns::is_separate() && fs::read(BRIDGE_NF_SYSCTL).is_ok_and(|value| value.starts_with(b"1")) {
+    if !bridge_netns::is_separate()
+        && fs::read(BRIDGE_NF_SYSCTL).is_ok_and(|value| value.starts_with(b"1"))
+    {
         host_netlink.enable_hairpin(outer)?;
     }
     Ok(())

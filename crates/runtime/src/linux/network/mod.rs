@@ -26,7 +26,7 @@ use std::{
 use self::netlink::Netlink;
 pub use self::{
     link::{HostNetlink, Link},
-    netns_pool::{PooledNetns, NetnsPool},
+    netns_pool::{NetnsPool, PooledNetns},
     nft::search_path,
     subnet::Subnet,
 };
@@ -109,7 +109,8 @@ impl Network {
             Some(address) => address,
             None => subnet.allocate(&state.used, state.last).ok_or_else(|| {
                 Error::Failed(format!(
-                    "all {} addresses of the Pod network {}/{} are in use: wait for Pods to finish, or use hostNetwork",
+                    "all {} addresses of the Pod network {}/{} are in use: wait for Pods to \
+                     finish, or use hostNetwork",
                     subnet.capacity(),
                     subnet.network,
                     subnet.prefix
@@ -144,14 +145,20 @@ impl Network {
                 state.subnet = None;
             } else {
                 tracing::warn!(
-                    "the Pod network {}/{} overlaps the Service range {service_range}; Pods cannot reach Services in the overlap",
+                    "the Pod network {}/{} overlaps the Service range {service_range}; \
+                     Pods cannot reach Services in the overlap",
                     subnet.network,
                     subnet.prefix
                 );
             }
         }
         let subnet = self.ensure_bridge(&mut state)?;
-        subnet.pod_network().ok_or_else(|| Error::Failed(format!("the recorded Pod network has an invalid prefix length of {}", subnet.prefix)))
+        subnet.pod_network().ok_or_else(|| {
+            Error::Failed(format!(
+                "the recorded Pod network has an invalid prefix length of {}",
+                subnet.prefix
+            ))
+        })
     }
 
     /// Selects the subnet without creating the bridge. See `Runtime::choose_network`.
@@ -173,7 +180,10 @@ impl Network {
         state.service_range = Some(service_range);
         let fits = |subnet: &Subnet| match desired {
             Some(desired) => *subnet == Subnet::from_range(desired),
-            None => !subnet.overlaps_range(service_range) && !taken.iter().any(|range| subnet.overlaps_range(*range)),
+            None => {
+                !subnet.overlaps_range(service_range)
+                    && !taken.iter().any(|range| subnet.overlaps_range(*range))
+            }
         };
         let subnet = match state.subnet {
             // Always keep a subnet that has Pods.
@@ -187,14 +197,20 @@ impl Network {
                     None => {
                         let routes = read_routes()?;
                         let excluded = [&[service_range][..], taken].concat();
-                        Subnet::choose((self.directories.hash() >> 24) ^ salt, &routes, &excluded).ok_or_else(no_free_subnet)?
+                        Subnet::choose((self.directories.hash() >> 24) ^ salt, &routes, &excluded)
+                            .ok_or_else(no_free_subnet)?
                     }
                 };
                 self.save_subnet(&mut state, subnet)?;
                 subnet
             }
         };
-        Ok(subnet.pod_network().ok_or_else(|| Error::Failed(format!("invalid Pod network prefix length {}", subnet.prefix)))?.range)
+        Ok(subnet
+            .pod_network()
+            .ok_or_else(|| {
+                Error::Failed(format!("invalid Pod network prefix length {}", subnet.prefix))
+            })?
+            .range)
     }
 
     /// Sets and persists the subnet.
@@ -241,7 +257,8 @@ impl Network {
                 _ => return Err(Error::Failed("the Pod network is not set up".into())),
             }
         };
-        let previous = (applied.bridge == Some(bridge)).then(|| std::mem::take(&mut applied.forwarding));
+        let previous =
+            (applied.bridge == Some(bridge)).then(|| std::mem::take(&mut applied.forwarding));
         applied.bridge = None;
         let (table, name) = (self.directories.nft_table(), self.directories.bridge());
         let target = rules::RuleTarget { table: &table, bridge: &name, subnet };
@@ -254,7 +271,10 @@ impl Network {
                 // The table may have been changed externally. For example, a firewall restart
                 // flushes all tables.
                 Err(Error::Failed(reason)) if previous.is_some() => {
-                    tracing::warn!("incremental nftables update failed; reinstalling all Pod network rules: {reason}");
+                    tracing::warn!(
+                        "incremental nftables update failed; reinstalling all Pod network rules: \
+                         {reason}"
+                    );
                     nft::run(&rules::install(target, desired))?;
                 }
                 result => result?,
@@ -263,8 +283,11 @@ impl Network {
         if previous.as_ref().is_none_or(|previous| previous.pod_networks != desired.pod_networks) {
             docker_firewall::allow(&name, &desired.pod_networks);
         }
-        if let Some(Err(error)) = previous.map(|previous| netlink::conntrack::delete_stale_flows(&previous, desired)) {
-            tracing::warn!(%error, "failed to delete conntrack entries; UDP clients may keep sending to removed endpoints");
+        if let Some(Err(error)) =
+            previous.map(|previous| netlink::conntrack::delete_stale_flows(&previous, desired))
+        {
+            tracing::warn!(%error, "failed to delete conntrack entries; \
+                 UDP clients may keep sending to removed endpoints");
         }
         *applied = AppliedRules { bridge: Some(bridge), forwarding: desired.clone() };
         Ok(())
@@ -282,18 +305,32 @@ impl Network {
             let state = self.state();
             (state.subnet, state.bridge)
         };
-        if bridge.is_some() && bridge_netns::run(|| fs::read_to_string(IP_FORWARD_SYSCTL)).is_ok_and(|setting| setting.trim() == "0") {
-            tracing::warn!("re-enabling net.ipv4.ip_forward, which Pods need; check whether a file in /etc/sysctl.d disables it");
+        if bridge.is_some()
+            && bridge_netns::run(|| fs::read_to_string(IP_FORWARD_SYSCTL))
+                .is_ok_and(|setting| setting.trim() == "0")
+        {
+            tracing::warn!(
+                "re-enabling net.ipv4.ip_forward, which Pods need; \
+                 check whether a file in /etc/sysctl.d disables it"
+            );
             enable_forwarding()?;
         }
-        let Some(subnet) = subnet.filter(|_| bridge.is_some() && applied.bridge.is_some()) else { return Ok(()) };
+        let Some(subnet) = subnet.filter(|_| bridge.is_some() && applied.bridge.is_some()) else {
+            return Ok(());
+        };
         let (table, name) = (self.directories.nft_table(), self.directories.bridge());
         // Docker may have started since the last check.
         docker_firewall::allow(&name, &applied.forwarding.pod_networks);
         // A recreated bridge may have only the default rules.
         if applied.bridge != bridge || !nft::has_chain(&table, rules::LAST_CHAIN)? {
-            tracing::warn!("the Pod network's nftables rules are missing, possibly after a firewall restart; reinstalling them");
-            nft::run(&rules::install(rules::RuleTarget { table: &table, bridge: &name, subnet }, &applied.forwarding))?;
+            tracing::warn!(
+                "the Pod network's nftables rules are missing, possibly after a firewall restart; \
+                 reinstalling them"
+            );
+            nft::run(&rules::install(
+                rules::RuleTarget { table: &table, bridge: &name, subnet },
+                &applied.forwarding,
+            ))?;
             applied.bridge = bridge;
         }
         Ok(())
@@ -305,7 +342,8 @@ impl Network {
             None => {
                 let routes = read_routes()?;
                 let service_range: Vec<AddressRange> = state.service_range.into_iter().collect();
-                let subnet = Subnet::choose(self.directories.hash() >> 24, &routes, &service_range).ok_or_else(no_free_subnet)?;
+                let subnet = Subnet::choose(self.directories.hash() >> 24, &routes, &service_range)
+                    .ok_or_else(no_free_subnet)?;
                 self.save_subnet(state, subnet)?;
                 subnet
             }
@@ -330,9 +368,13 @@ impl Network {
     /// # Errors
     ///
     /// Fails if interfaces cannot be listed or deleted.
-    pub fn remove_leaked_veths(&self, namespaces: impl IntoIterator<Item = u64>) -> Result<(), Error> {
+    pub fn remove_leaked_veths(
+        &self,
+        namespaces: impl IntoIterator<Item = u64>,
+    ) -> Result<(), Error> {
         // Earlier versions named every veth after its address.
-        let mut expected: BTreeSet<String> = self.state().used.iter().map(|address| self.directories.veth(*address)).collect();
+        let mut expected: BTreeSet<String> =
+            self.state().used.iter().map(|address| self.directories.veth(*address)).collect();
         expected.extend(namespaces.into_iter().map(|inode| self.directories.namespace_veth(inode)));
         delete_interfaces(&self.directories, &expected)
     }
@@ -345,7 +387,9 @@ impl Network {
     /// Fails if the netlink request fails.
     pub fn disconnect(&self, namespace: u64) -> Result<(), Error> {
         let name = self.directories.namespace_veth(namespace);
-        Netlink::open().and_then(|mut netlink| netlink.delete(&name)).context(|| format!("remove interface {name}"))
+        Netlink::open()
+            .and_then(|mut netlink| netlink.delete(&name))
+            .context(|| format!("remove interface {name}"))
     }
 
     /// Removes bridge and masquerading if no sandbox is left.
@@ -384,7 +428,8 @@ fn read_routes() -> Result<String, Error> {
     let read = |path: &str| fs::read_to_string(path);
     let mut routes = read("/proc/net/route").context(|| "read the host's routes".into())?;
     if bridge_netns::is_separate() {
-        routes += &bridge_netns::run(|| read("/proc/thread-self/net/route")).context(|| "read the Pods' routes".into())?;
+        routes += &bridge_netns::run(|| read("/proc/thread-self/net/route"))
+            .context(|| "read the Pods' routes".into())?;
     }
     Ok(routes)
 }
@@ -394,7 +439,9 @@ fn read_routes() -> Result<String, Error> {
 fn disable_accept_ra(interface: &str) {
     match fs::write(format!("/proc/sys/net/ipv6/conf/{interface}/accept_ra"), "0") {
         // The file is missing if IPv6 is disabled.
-        Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(interface, %error, "failed to disable IPv6 router advertisements"),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(interface, %error, "failed to disable IPv6 router advertisements")
+        }
         _ => {}
     }
 }
@@ -409,13 +456,17 @@ pub fn set_up_loopback() -> std::io::Result<()> {
 }
 
 fn no_free_subnet() -> Error {
-    Error::Unsupported("no free /22 network within 10.0.0.0/8 for Pods: check the host's routes".into())
+    Error::Unsupported(
+        "no free /22 network within 10.0.0.0/8 for Pods: check the host's routes".into(),
+    )
 }
 
 /// Deletes this data directory's host-side veths, except those in `keep`.
 fn delete_interfaces(directories: &Directories, keep: &BTreeSet<String>) -> Result<(), Error> {
     for name in list_veths(directories)?.iter().filter(|name| !keep.contains(*name)) {
-        Netlink::open().and_then(|mut netlink| netlink.delete(name)).context(|| format!("remove interface {name}"))?;
+        Netlink::open()
+            .and_then(|mut netlink| netlink.delete(name))
+            .context(|| format!("remove interface {name}"))?;
     }
     Ok(())
 }
@@ -423,7 +474,9 @@ fn delete_interfaces(directories: &Directories, keep: &BTreeSet<String>) -> Resu
 /// Lists this data directory's host-side veths.
 fn list_veths(directories: &Directories) -> Result<Vec<String>, Error> {
     // Use procfs because sysfs shows the namespace that it was mounted in, not this thread's.
-    let interfaces = bridge_netns::run(|| fs::read_to_string("/proc/thread-self/net/dev")).context(|| "list interfaces".into())?;
-    let names = interfaces.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim());
+    let interfaces = bridge_netns::run(|| fs::read_to_string("/proc/thread-self/net/dev"))
+        .context(|| "list interfaces".into())?;
+    let names =
+        interfaces.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim());
     Ok(names.filter(|name| directories.is_veth(name)).map(str::to_owned).collect())
 }

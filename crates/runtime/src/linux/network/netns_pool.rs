@@ -80,7 +80,11 @@ impl NetnsPool {
     /// Opens the namespace at `pin` if it is eligible for reuse. The sandbox's processes must have
     /// exited.
     pub fn reclaim(&self, sandbox: &str, pin: &Path) -> Option<PooledNetns> {
-        let created_at = self.state().used.remove(sandbox).filter(|created_at| created_at.elapsed() < MAX_AGE)?;
+        let created_at = self
+            .state()
+            .used
+            .remove(sandbox)
+            .filter(|created_at| created_at.elapsed() < MAX_AGE)?;
         Some(PooledNetns { namespace: File::open(pin).ok()?, created_at })
     }
 
@@ -108,7 +112,11 @@ impl NetnsPool {
 
 /// Returns whether the sandbox's namespace has default settings and is inaccessible to other Pods.
 fn sandbox_allows_reuse(sandbox: &SandboxSpec) -> bool {
-    sandbox.own_network && !sandbox.host_pid && !sandbox.host_ipc && !sandbox.privileged && sandbox.sysctls.is_empty()
+    sandbox.own_network
+        && !sandbox.host_pid
+        && !sandbox.host_ipc
+        && !sandbox.privileged
+        && sandbox.sysctls.is_empty()
 }
 
 /// Returns whether the container has only default privileges, so that it can neither modify the
@@ -128,7 +136,9 @@ fn container_allows_reuse(sandbox: &SandboxSpec, container: &ContainerSpec) -> b
 /// Closing that socket first would be unreliable, because a child being spawned may hold a copy.
 pub fn is_untouched(devices: &str, protocols: &str) -> bool {
     // One header line, then: protocol, socket size, socket count.
-    let is_unused = |line: &str| line.split_whitespace().nth(2) == Some(if line.starts_with("NETLINK ") { "1" } else { "0" });
+    let is_unused = |line: &str| {
+        line.split_whitespace().nth(2) == Some(if line.starts_with("NETLINK ") { "1" } else { "0" })
+    };
     has_sent_nothing(devices) && protocols.lines().skip(1).all(is_unused)
 }
 
@@ -136,7 +146,10 @@ pub fn is_untouched(devices: &str, protocols: &str) -> bool {
 pub fn has_sent_nothing(devices: &str) -> bool {
     // Two header lines, then: name, eight receive counters, eight transmit counters.
     let sent_nothing = |counts: &str| counts.split_whitespace().skip(8).all(|count| count == "0");
-    devices.lines().skip(2).all(|line| line.split_once(':').is_some_and(|(_, counts)| sent_nothing(counts)))
+    devices
+        .lines()
+        .skip(2)
+        .all(|line| line.split_once(':').is_some_and(|(_, counts)| sent_nothing(counts)))
 }
 
 #[cfg(test)]
@@ -151,21 +164,47 @@ mod tests {
         let sandbox = SandboxSpec { id: "p".into(), own_network: true, ..SandboxSpec::default() };
         let rows: [(&str, Change, bool); 16] = [
             ("defaults", |_, _| {}, true),
-            ("dropped capabilities", |_, container| container.security.drop_capabilities = vec!["ALL".into()], true),
+            (
+                "dropped capabilities",
+                |_, container| container.security.drop_capabilities = vec!["ALL".into()],
+                true,
+            ),
             ("shared processes", |sandbox, _| sandbox.share_processes = true, true),
-            ("a volume of the Pod", |_, container| container.mounts = vec![Mount { pod_private: true, ..Mount::default() }], true),
+            (
+                "a volume of the Pod",
+                |_, container| {
+                    container.mounts = vec![Mount { pod_private: true, ..Mount::default() }]
+                },
+                true,
+            ),
             ("hostPath", |_, container| container.mounts = vec![Mount::default()], false),
             ("hostNetwork", |sandbox, _| sandbox.own_network = false, false),
             ("hostPID", |sandbox, _| sandbox.host_pid = true, false),
             ("hostIPC", |sandbox, _| sandbox.host_ipc = true, false),
             ("a privileged Pod", |sandbox, _| sandbox.privileged = true, false),
-            ("a sysctl", |sandbox, _| sandbox.sysctls = vec![("net.ipv4.ip_forward".into(), "1".into())], false),
+            (
+                "a sysctl",
+                |sandbox, _| sandbox.sysctls = vec![("net.ipv4.ip_forward".into(), "1".into())],
+                false,
+            ),
             ("a privileged container", |_, container| container.security.privileged = true, false),
             ("unmasked /proc", |_, container| container.security.unmasked_proc = true, false),
-            ("NET_ADMIN", |_, container| container.security.add_capabilities = vec!["NET_ADMIN".into()], false),
+            (
+                "NET_ADMIN",
+                |_, container| container.security.add_capabilities = vec!["NET_ADMIN".into()],
+                false,
+            ),
             ("ALL", |_, container| container.security.add_capabilities = vec!["all".into()], false),
-            ("unconfined seccomp", |_, container| container.security.seccomp = Seccomp::Unconfined, false),
-            ("custom seccomp profile", |_, container| container.security.seccomp = Seccomp::Localhost("/f".into()), false),
+            (
+                "unconfined seccomp",
+                |_, container| container.security.seccomp = Seccomp::Unconfined,
+                false,
+            ),
+            (
+                "custom seccomp profile",
+                |_, container| container.security.seccomp = Seccomp::Localhost("/f".into()),
+                false,
+            ),
         ];
         let pin = tempfile::NamedTempFile::new().unwrap();
         for (label, change, expected) in rows {
@@ -201,7 +240,8 @@ mod tests {
         tokio::time::sleep(MAX_AGE).await;
         pool.register(&sandbox, created_at);
         assert!(pool.reclaim("p", pin.path()).is_none());
-        (0..=MAX_IDLE).for_each(|_| pool.put(PooledNetns { namespace: pin.reopen().unwrap(), created_at }));
+        (0..=MAX_IDLE)
+            .for_each(|_| pool.put(PooledNetns { namespace: pin.reopen().unwrap(), created_at }));
         assert_eq!(pool.state().idle.len(), MAX_IDLE);
         pool.discard_idle();
         assert!(pool.take().is_none());
@@ -211,10 +251,16 @@ mod tests {
     fn detects_traffic_and_open_sockets() {
         let devices = |loopback: &str, eth0: &str| {
             let head = "Inter-|   Receive     |  Transmit\n face |bytes    packets errs\n";
-            format!("{head}    lo: 0 0 0 0 0 0 0 0 {loopback}\n  eth0:    2478      29    0    0    0     0          0         4 {eth0}\n")
+            format!(
+                "{head}    lo: 0 0 0 0 0 0 0 0 {loopback}\n  \
+                 eth0:    2478      29    0    0    0     0          0         4 {eth0}\n"
+            )
         };
         let protocols = |(unix, netlink): (u32, u32)| {
-            format!("protocol  size sockets  memory\nUNIX   1152   {unix}   -1   NI\nNETLINK   1104   {netlink}   -1   NI\n")
+            format!(
+                "protocol  size sockets  memory\nUNIX   1152   {unix}   -1   NI\n\
+                 NETLINK   1104   {netlink}   -1   NI\n"
+            )
         };
         let (none, some, dropped) = ("0 0 0 0 0 0 0 0", "42 1 0 0 0 0 0 0", "0 0 0 1 0 0 0 0");
         for (loopback, eth0, sockets, expected) in [
@@ -225,7 +271,11 @@ mod tests {
             (none, none, (1, 1), false),
             (none, none, (0, 2), false),
         ] {
-            assert_eq!(is_untouched(&devices(loopback, eth0), &protocols(sockets)), expected, "{loopback}, {eth0}, {sockets:?}");
+            assert_eq!(
+                is_untouched(&devices(loopback, eth0), &protocols(sockets)),
+                expected,
+                "{loopback}, {eth0}, {sockets:?}"
+            );
         }
     }
 }

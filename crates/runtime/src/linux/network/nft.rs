@@ -54,7 +54,12 @@ pub fn search_path() -> String {
 
 fn run_with(program: &str, script: &str) -> Result<(), Error> {
     let mut command = Command::new(program);
-    command.args(["-f", "-"]).env("PATH", search_path()).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .args(["-f", "-"])
+        .env("PATH", search_path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     // Use a separate process group, so that Ctrl-C does not interrupt network teardown.
     command.process_group(0);
     let start = || command.spawn();
@@ -62,7 +67,9 @@ fn run_with(program: &str, script: &str) -> Result<(), Error> {
     let mut child = match child {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return Err(Error::Unsupported(
-                "nft is not installed, so Pods cannot reach Services or external networks: install the package `nftables`".into(),
+                "nft is not installed, so Pods cannot reach Services or external networks: \
+                 install the package `nftables`"
+                    .into(),
             ));
         }
         Err(source) => return Err(Error::Io { context: "start nft".into(), source }),
@@ -80,7 +87,10 @@ fn run_with(program: &str, script: &str) -> Result<(), Error> {
         // Include the second line, the failing rule. "No such file or directory" alone does not
         // reveal which kernel feature is missing.
         let first: Vec<&str> = text.lines().take(2).map(str::trim).collect();
-        Err(Error::Failed(format!("nft: {}", if first.is_empty() { "failed without a message".into() } else { first.join(": ") })))
+        Err(Error::Failed(format!(
+            "nft: {}",
+            if first.is_empty() { "failed without a message".into() } else { first.join(": ") }
+        )))
     }
 }
 
@@ -91,7 +101,9 @@ mod tests {
     #[test]
     fn missing_nft_error_names_the_package() {
         match run_with("/nonexistent/nft", "") {
-            Err(Error::Unsupported(text)) => assert!(text.contains("install the package `nftables`"), "{text}"),
+            Err(Error::Unsupported(text)) => {
+                assert!(text.contains("install the package `nftables`"), "{text}")
+            }
             other => panic!("{other:?}"),
         }
     }

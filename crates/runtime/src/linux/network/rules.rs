@@ -44,12 +44,11 @@ pub fn install(target: RuleTarget<'_>, forwarding: &Forwarding) -> String {
     // - `segments` clamps the TCP MSS. The uplink's MTU may be below the bridge's (clouds, VPNs),
     //   and some networks silently drop oversized packets.
     let base = format!(
-        "add table ip {table}\n\
-         delete table ip {table}\n\
-         add table ip {table}\n\
+        "add table ip {table}\ndelete table ip {table}\nadd table ip {table}\n\
          add map ip {table} services {{ type ipv4_addr . inet_proto . inet_service : verdict; }}\n\
-         add map ip {table} host_ports {{ type inet_proto . inet_service : ipv4_addr . inet_service; }}\n\
-         add map ip {table} host_ports_at {{ type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; }}\n\
+         add map ip {table} host_ports {{ type inet_proto . inet_service : ipv4_addr . \
+         inet_service; }}\nadd map ip {table} host_ports_at {{ type ipv4_addr . inet_proto . \
+         inet_service : ipv4_addr . inet_service; }}\n\
          add map ip {table} node_ports {{ type inet_proto . inet_service : verdict; }}\n\
          add map ip {table} from_outside {{ type inet_proto . inet_service : verdict; }}\n\
          add set ip {table} from_host {{ type ipv4_addr . inet_proto . inet_service; }}\n\
@@ -57,33 +56,39 @@ pub fn install(target: RuleTarget<'_>, forwarding: &Forwarding) -> String {
          add set ip {table} behind_node_ports {{ type ipv4_addr; }}\n\
          add set ip {table} itself {{ type ipv4_addr . ipv4_addr; }}\n\
          add set ip {table} pod_networks {{ type ipv4_addr; flags interval; }}\n\
-         add chain ip {table} to_host\n\
-         add rule ip {table} to_host ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 return\n\
-         add rule ip {table} to_host meta l4proto {{ tcp, udp, sctp }} dnat ip addr . port to ip daddr . meta l4proto . th dport map @host_ports_at\n\
-         add rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto {{ tcp, udp, sctp }} dnat ip addr . port to meta l4proto . th dport map @host_ports\n\
-         add rule ip {table} to_host ip daddr != 127.0.0.0/8 iifname != \"{bridge}\" fib saddr type != local meta l4proto . th dport vmap @from_outside\n\
-         add rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto . th dport vmap @node_ports\n\
-         add chain ip {table} prerouting {{ type nat hook prerouting priority -100; policy accept; }}\n\
-         add rule ip {table} prerouting iifname \"{bridge}\" ip daddr . meta l4proto . th dport vmap @services\n\
-         add rule ip {table} prerouting fib daddr type local jump to_host\n\
-         add chain ip {table} output {{ type nat hook output priority -100; policy accept; }}\n\
-         add rule ip {table} output ip daddr {gateway} ip daddr . meta l4proto . th dport vmap @services\n\
-         add rule ip {table} output ip daddr . meta l4proto . th dport @from_host ip daddr . meta l4proto . th dport vmap @services\n\
+         add chain ip {table} to_host\nadd rule ip {table} to_host ip daddr {gateway} meta \
+         l4proto {{ tcp, udp }} th dport 53 return\nadd rule ip {table} to_host meta l4proto {{ \
+         tcp, udp, sctp }} dnat ip addr . port to ip daddr . meta l4proto . th dport map \
+         @host_ports_at\nadd rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto {{ tcp, \
+         udp, sctp }} dnat ip addr . port to meta l4proto . th dport map @host_ports\n\
+         add rule ip {table} to_host ip daddr != 127.0.0.0/8 iifname != \"{bridge}\" fib saddr \
+         type != local meta l4proto . th dport vmap @from_outside\n\
+         add rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto . th dport vmap \
+         @node_ports\nadd chain ip {table} prerouting {{ type nat hook prerouting priority -100; \
+         policy accept; }}\nadd rule ip {table} prerouting iifname \"{bridge}\" ip daddr . meta \
+         l4proto . th dport vmap @services\nadd rule ip {table} prerouting fib daddr type local \
+         jump to_host\nadd chain ip {table} output {{ type nat hook output priority -100; \
+         policy accept; }}\nadd rule ip {table} output ip daddr {gateway} ip daddr . meta l4proto \
+         . th dport vmap @services\nadd rule ip {table} output ip daddr . meta l4proto . th dport \
+         @from_host ip daddr . meta l4proto . th dport vmap @services\n\
          add rule ip {table} output fib daddr type local jump to_host\n\
-         add chain ip {table} postrouting {{ type nat hook postrouting priority 100; policy accept; }}\n\
-         add rule ip {table} postrouting oifname != \"lo\" ip saddr . ip daddr @itself masquerade\n\
-         add rule ip {table} postrouting ip saddr {network} ip daddr @pod_networks return\n\
-         add rule ip {table} postrouting ip saddr {network} oifname != \"{bridge}\" masquerade\n\
-         add rule ip {table} postrouting ip saddr != {network} oifname != {{ \"lo\", \"{bridge}\" }} ct status dnat ip daddr @behind_node_ports masquerade\n\
-         add chain ip {table} refused {{ type filter hook prerouting priority -90; policy accept; }}\n\
-         add chain ip {table} no_endpoints {{ type filter hook output priority -90; policy accept; }}\n\
-         add rule ip {table} no_endpoints ip daddr . meta l4proto . th dport @from_host reject\n\
-         add chain ip {table} unanswered {{ type filter hook prerouting priority -90; policy accept; }}\n\
-         add rule ip {table} unanswered iifname != \"{bridge}\" ct state new fib saddr type != local fib daddr type local meta l4proto . th dport @unanswered drop\n\
-         add chain ip {table} segments {{ type filter hook forward priority 0; policy accept; }}\n\
-         add rule ip {table} segments iifname \"{bridge}\" tcp flags syn tcp option maxseg size set rt mtu\n\
-         add chain ip {table} {LAST_CHAIN} {{ type filter hook output priority 0; policy accept; }}\n\
-         add rule ip {table} {LAST_CHAIN} oifname \"{bridge}\" icmp type redirect drop\n"
+         add chain ip {table} postrouting {{ type nat hook postrouting priority 100; \
+         policy accept; }}\nadd rule ip {table} postrouting oifname != \"lo\" ip saddr . ip daddr \
+         @itself masquerade\nadd rule ip {table} postrouting ip saddr {network} ip daddr \
+         @pod_networks return\nadd rule ip {table} postrouting ip saddr {network} oifname != \
+         \"{bridge}\" masquerade\nadd rule ip {table} postrouting ip saddr != {network} oifname \
+         != {{ \"lo\", \"{bridge}\" }} ct status dnat ip daddr @behind_node_ports masquerade\n\
+         add chain ip {table} refused {{ type filter hook prerouting priority -90; policy accept; \
+         }}\nadd chain ip {table} no_endpoints {{ type filter hook output priority -90; \
+         policy accept; }}\nadd rule ip {table} no_endpoints ip daddr . meta l4proto . th dport \
+         @from_host reject\nadd chain ip {table} unanswered {{ type filter hook prerouting \
+         priority -90; policy accept; }}\nadd rule ip {table} unanswered iifname != \"{bridge}\" \
+         ct state new fib saddr type != local fib daddr type local meta l4proto . th dport \
+         @unanswered drop\nadd chain ip {table} segments {{ type filter hook forward priority 0; \
+         policy accept; }}\nadd rule ip {table} segments iifname \"{bridge}\" tcp flags syn tcp \
+         option maxseg size set rt mtu\nadd chain ip {table} {LAST_CHAIN} {{ type filter hook \
+         output priority 0; policy accept; }}\nadd rule ip {table} {LAST_CHAIN} oifname \
+         \"{bridge}\" icmp type redirect drop\n"
     );
     base + &update(target, &Forwarding::default(), forwarding)
 }
@@ -94,7 +99,10 @@ pub fn update(target: RuleTarget<'_>, old: &Forwarding, new: &Forwarding) -> Str
     if old.service_range != new.service_range {
         script.line(format_args!("flush chain ip {} refused", target.table));
         if let Some(range) = new.service_range {
-            let prefix = format!("add rule ip {} refused iifname \"{}\" ip daddr {range}", target.table, target.bridge);
+            let prefix = format!(
+                "add rule ip {} refused iifname \"{}\" ip daddr {range}",
+                target.table, target.bridge
+            );
             script.line(format_args!("{prefix} meta l4proto tcp reject with tcp reset"));
             script.line(format_args!("{prefix} reject with icmp type port-unreachable"));
         }
@@ -113,13 +121,33 @@ pub fn update(target: RuleTarget<'_>, old: &Forwarding, new: &Forwarding) -> Str
         }
     }
     script.change_verdicts("add", &new_verdicts, &old_verdicts);
-    script.replace_elements("unanswered", &dropped_node_ports(old), &dropped_node_ports(new), |(protocol, port)| format!("{} . {port}", protocol.name()));
-    script.replace_elements("behind_node_ports", &masqueraded_endpoints(old), &masqueraded_endpoints(new), ToString::to_string);
-    script.replace_elements("itself", &hairpin_addresses(old), &hairpin_addresses(new), |address| format!("{address} . {address}"));
+    script.replace_elements(
+        "unanswered",
+        &dropped_node_ports(old),
+        &dropped_node_ports(new),
+        |(protocol, port)| format!("{} . {port}", protocol.name()),
+    );
+    script.replace_elements(
+        "behind_node_ports",
+        &masqueraded_endpoints(old),
+        &masqueraded_endpoints(new),
+        ToString::to_string,
+    );
+    script.replace_elements(
+        "itself",
+        &hairpin_addresses(old),
+        &hairpin_addresses(new),
+        |address| format!("{address} . {address}"),
+    );
     script.replace_elements("from_host", &old.from_host, &new.from_host, |service| {
         format!("{} . {} . {}", service.address, service.protocol.name(), service.port)
     });
-    script.replace_elements("pod_networks", &old.pod_networks, &new.pod_networks, ToString::to_string);
+    script.replace_elements(
+        "pod_networks",
+        &old.pod_networks,
+        &new.pod_networks,
+        ToString::to_string,
+    );
     script.replace_host_ports(&old.host_ports, &new.host_ports);
     script.text
 }
@@ -138,22 +166,37 @@ fn hairpin_addresses(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
 fn masqueraded_endpoints(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
     let mut all = BTreeSet::new();
     for service in forwarding.node_ports.values() {
-        let local = external_local_policy(forwarding, service).map(|policy| policy.endpoints.as_slice()).unwrap_or_default();
-        let endpoints = forwarding.services.get(service).into_iter().flat_map(|backends| &backends.endpoints);
-        all.extend(endpoints.filter(|endpoint| !local.contains(endpoint)).map(|endpoint| *endpoint.ip()));
+        let local = external_local_policy(forwarding, service)
+            .map(|policy| policy.endpoints.as_slice())
+            .unwrap_or_default();
+        let endpoints =
+            forwarding.services.get(service).into_iter().flat_map(|backends| &backends.endpoints);
+        all.extend(
+            endpoints.filter(|endpoint| !local.contains(endpoint)).map(|endpoint| *endpoint.ip()),
+        );
     }
     all
 }
 
 /// Returns the Service's local traffic policy if it applies to external clients.
-fn external_local_policy<'a>(forwarding: &'a Forwarding, service: &ServiceAddress) -> Option<&'a LocalTraffic> {
+fn external_local_policy<'a>(
+    forwarding: &'a Forwarding,
+    service: &ServiceAddress,
+) -> Option<&'a LocalTraffic> {
     forwarding.local_traffic.get(service).filter(|policy| policy.from_outside)
 }
 
 /// Returns the node ports that drop external traffic because they have no local endpoint.
 fn dropped_node_ports(forwarding: &Forwarding) -> BTreeSet<(Protocol, u16)> {
-    let has_no_local_endpoint = |service: &ServiceAddress| external_local_policy(forwarding, service).is_some_and(|policy| policy.endpoints.is_empty());
-    forwarding.node_ports.iter().filter(|(_, service)| has_no_local_endpoint(service)).map(|(port, _)| *port).collect()
+    let has_no_local_endpoint = |service: &ServiceAddress| {
+        external_local_policy(forwarding, service).is_some_and(|policy| policy.endpoints.is_empty())
+    };
+    forwarding
+        .node_ports
+        .iter()
+        .filter(|(_, service)| has_no_local_endpoint(service))
+        .map(|(port, _)| *port)
+        .collect()
 }
 
 /// A chain that selects an endpoint.
@@ -169,10 +212,22 @@ struct EndpointChain<'a> {
 fn endpoint_chains(forwarding: &Forwarding) -> BTreeMap<String, EndpointChain<'_>> {
     let mut all = BTreeMap::new();
     for (service, backends) in &forwarding.services {
-        let local = forwarding.local_traffic.get(service).map(|policy| (local_chain_name(service), policy.endpoints.as_slice()));
-        for (chain, endpoints) in local.into_iter().chain([(chain_name(service), backends.endpoints.as_slice())]) {
+        let local = forwarding
+            .local_traffic
+            .get(service)
+            .map(|policy| (local_chain_name(service), policy.endpoints.as_slice()));
+        for (chain, endpoints) in
+            local.into_iter().chain([(chain_name(service), backends.endpoints.as_slice())])
+        {
             if !endpoints.is_empty() {
-                all.insert(chain, EndpointChain { protocol: service.protocol, endpoints, affinity_seconds: backends.affinity_seconds });
+                all.insert(
+                    chain,
+                    EndpointChain {
+                        protocol: service.protocol,
+                        endpoints,
+                        affinity_seconds: backends.affinity_seconds,
+                    },
+                );
             }
         }
     }
@@ -183,19 +238,31 @@ fn endpoint_chains(forwarding: &Forwarding) -> BTreeMap<String, EndpointChain<'_
 fn verdicts(forwarding: &Forwarding) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     // Services without endpoints fall through to the reject rule.
-    for (service, _) in forwarding.services.iter().filter(|(_, backends)| !backends.endpoints.is_empty()) {
-        let verdict = match forwarding.local_traffic.get(service).filter(|policy| policy.from_pods) {
+    for (service, _) in
+        forwarding.services.iter().filter(|(_, backends)| !backends.endpoints.is_empty())
+    {
+        let verdict = match forwarding.local_traffic.get(service).filter(|policy| policy.from_pods)
+        {
             Some(policy) if policy.endpoints.is_empty() => "drop".to_owned(),
             Some(_) => format!("goto {}", local_chain_name(service)),
             None => format!("goto {}", chain_name(service)),
         };
-        all.insert(format!("services {{ {} . {} . {} : {verdict} }}", service.address, service.protocol.name(), service.port));
+        all.insert(format!(
+            "services {{ {} . {} . {} : {verdict} }}",
+            service.address,
+            service.protocol.name(),
+            service.port
+        ));
     }
     for ((protocol, port), service) in &forwarding.node_ports {
         let port = format!("{} . {port}", protocol.name());
         all.insert(format!("node_ports {{ {port} : goto {} }}", chain_name(service)));
         if let Some(policy) = external_local_policy(forwarding, service) {
-            let verdict = if policy.endpoints.is_empty() { "return".to_owned() } else { format!("goto {}", local_chain_name(service)) };
+            let verdict = if policy.endpoints.is_empty() {
+                "return".to_owned()
+            } else {
+                format!("goto {}", local_chain_name(service))
+            };
             all.insert(format!("from_outside {{ {port} : {verdict} }}"));
         }
     }
@@ -213,7 +280,12 @@ impl Script<'_> {
         let _ = writeln!(self.text, "{line}");
     }
 
-    fn set_chain(&mut self, chain: &str, before: Option<&EndpointChain<'_>>, spec: &EndpointChain<'_>) {
+    fn set_chain(
+        &mut self,
+        chain: &str,
+        before: Option<&EndpointChain<'_>>,
+        spec: &EndpointChain<'_>,
+    ) {
         let (table, protocol) = (self.table, spec.protocol.name());
         self.line(format_args!("add chain ip {table} {chain}"));
         self.line(format_args!("flush chain ip {table} {chain}"));
@@ -226,24 +298,46 @@ impl Script<'_> {
                 for endpoint in endpoints {
                     let affinity = affinity_name(chain, *endpoint);
                     self.line(format_args!(
-                        "add set ip {table} {affinity} {{ type ipv4_addr; size {MAX_AFFINITY_CLIENTS}; flags dynamic, timeout; }}"
+                        "add set ip {table} {affinity} {{ type ipv4_addr; \
+                         size {MAX_AFFINITY_CLIENTS}; flags dynamic, timeout; }}"
                     ));
                     self.line(format_args!("add chain ip {table} {affinity}"));
                     self.line(format_args!("flush chain ip {table} {affinity}"));
                     // Use separate rules, so that new clients are still forwarded when the set is
                     // full.
-                    self.line(format_args!("add rule ip {table} {affinity} update @{affinity} {{ ip saddr timeout {seconds}s }}"));
-                    self.line(format_args!("add rule ip {table} {affinity} meta l4proto {protocol} dnat to {endpoint}"));
-                    self.line(format_args!("add rule ip {table} {chain} ip saddr @{affinity} goto {affinity}"));
+                    self.line(format_args!(
+                        "add rule ip {table} {affinity} update @{affinity} {{ \
+                         ip saddr timeout {seconds}s }}"
+                    ));
+                    self.line(format_args!(
+                        "add rule ip {table} {affinity} meta l4proto {protocol} dnat to {endpoint}"
+                    ));
+                    self.line(format_args!(
+                        "add rule ip {table} {chain} ip saddr @{affinity} goto {affinity}"
+                    ));
                 }
-                let targets = indexed_map(endpoints.iter().map(|endpoint| format!("goto {}", affinity_name(chain, *endpoint))));
-                self.line(format_args!("add rule ip {table} {chain} numgen random mod {} vmap {{ {targets} }}", endpoints.len()));
-            }
-            (None, [endpoint]) => self.line(format_args!("add rule ip {table} {chain} meta l4proto {protocol} dnat to {endpoint}")),
-            (None, endpoints) => {
-                let targets = indexed_map(endpoints.iter().map(|endpoint| format!("{} . {}", endpoint.ip(), endpoint.port())));
+                let targets = indexed_map(
+                    endpoints
+                        .iter()
+                        .map(|endpoint| format!("goto {}", affinity_name(chain, *endpoint))),
+                );
                 self.line(format_args!(
-                    "add rule ip {table} {chain} meta l4proto {protocol} dnat ip addr . port to numgen random mod {} map {{ {targets} }}",
+                    "add rule ip {table} {chain} numgen random mod {} vmap {{ {targets} }}",
+                    endpoints.len()
+                ));
+            }
+            (None, [endpoint]) => self.line(format_args!(
+                "add rule ip {table} {chain} meta l4proto {protocol} dnat to {endpoint}"
+            )),
+            (None, endpoints) => {
+                let targets = indexed_map(
+                    endpoints
+                        .iter()
+                        .map(|endpoint| format!("{} . {}", endpoint.ip(), endpoint.port())),
+                );
+                self.line(format_args!(
+                    "add rule ip {table} {chain} meta l4proto {protocol} dnat ip addr . port to \
+                     numgen random mod {} map {{ {targets} }}",
                     endpoints.len()
                 ));
             }
@@ -270,29 +364,55 @@ impl Script<'_> {
         }
     }
 
-    fn replace_elements<T: Ord>(&mut self, set: &str, old: &BTreeSet<T>, new: &BTreeSet<T>, write: impl Fn(&T) -> String) {
+    fn replace_elements<T: Ord>(
+        &mut self,
+        set: &str,
+        old: &BTreeSet<T>,
+        new: &BTreeSet<T>,
+        write: impl Fn(&T) -> String,
+    ) {
         for (verb, one, other) in [("delete", old, new), ("add", new, old)] {
             let elements: Vec<String> = one.difference(other).map(&write).collect();
             if !elements.is_empty() {
                 let table = self.table;
-                self.line(format_args!("{verb} element ip {table} {set} {{ {} }}", elements.join(", ")));
+                self.line(format_args!(
+                    "{verb} element ip {table} {set} {{ {} }}",
+                    elements.join(", ")
+                ));
             }
         }
     }
 
     fn change_verdicts(&mut self, verb: &str, all: &BTreeSet<String>, except: &BTreeSet<String>) {
         let table = self.table;
-        all.difference(except).for_each(|element| self.line(format_args!("{verb} element ip {table} {element}")));
+        all.difference(except)
+            .for_each(|element| self.line(format_args!("{verb} element ip {table} {element}")));
     }
 
-    fn replace_host_ports(&mut self, old: &BTreeMap<HostPort, SocketAddrV4>, new: &BTreeMap<HostPort, SocketAddrV4>) {
+    fn replace_host_ports(
+        &mut self,
+        old: &BTreeMap<HostPort, SocketAddrV4>,
+        new: &BTreeMap<HostPort, SocketAddrV4>,
+    ) {
         for (verb, one, other) in [("delete", old, new), ("add", new, old)] {
-            for (port, target) in one.iter().filter(|(port, target)| other.get(port) != Some(target)) {
-                let key = format!("{} . {} : {} . {}", port.protocol.name(), port.port, target.ip(), target.port());
+            for (port, target) in
+                one.iter().filter(|(port, target)| other.get(port) != Some(target))
+            {
+                let key = format!(
+                    "{} . {} : {} . {}",
+                    port.protocol.name(),
+                    port.port,
+                    target.ip(),
+                    target.port()
+                );
                 let table = self.table;
                 match port.address {
-                    None => self.line(format_args!("{verb} element ip {table} host_ports {{ {key} }}")),
-                    Some(address) => self.line(format_args!("{verb} element ip {table} host_ports_at {{ {address} . {key} }}")),
+                    None => {
+                        self.line(format_args!("{verb} element ip {table} host_ports {{ {key} }}"))
+                    }
+                    Some(address) => self.line(format_args!(
+                        "{verb} element ip {table} host_ports_at {{ {address} . {key} }}"
+                    )),
                 }
             }
         }
@@ -315,7 +435,11 @@ fn affinity_name(chain: &str, endpoint: SocketAddrV4) -> String {
 }
 
 fn indexed_map(targets: impl Iterator<Item = String>) -> String {
-    targets.enumerate().map(|(index, target)| format!("{index} : {target}")).collect::<Vec<_>>().join(", ")
+    targets
+        .enumerate()
+        .map(|(index, target)| format!("{index} : {target}"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[cfg(test)]
@@ -324,8 +448,11 @@ mod tests {
     use super::*;
     use crate::forwarding::ServiceBackends;
 
-    const TARGET: RuleTarget<'static> =
-        RuleTarget { table: "piecework_a", bridge: "pwab", subnet: Subnet { network: Ipv4Addr::new(10, 4, 8, 0), prefix: 22 } };
+    const TARGET: RuleTarget<'static> = RuleTarget {
+        table: "piecework_a",
+        bridge: "pwab",
+        subnet: Subnet { network: Ipv4Addr::new(10, 4, 8, 0), prefix: 22 },
+    };
 
     /// `services`: "proto address port [sticky] : endpoint ...".
     fn forwarding(services: &[&str], host_ports: &[&str]) -> Forwarding {
@@ -334,15 +461,24 @@ mod tests {
         for line in services {
             let (key, endpoints) = line.split_once(':').unwrap();
             let key: Vec<&str> = key.split_whitespace().collect();
-            let service = ServiceAddress { protocol: protocol(key[0]), address: key[1].parse().unwrap(), port: key[2].parse().unwrap() };
+            let service = ServiceAddress {
+                protocol: protocol(key[0]),
+                address: key[1].parse().unwrap(),
+                port: key[2].parse().unwrap(),
+            };
             let affinity_seconds = key.get(3).map(|text| text.parse().unwrap());
-            let endpoints = endpoints.split_whitespace().map(|text| text.parse().unwrap()).collect();
+            let endpoints =
+                endpoints.split_whitespace().map(|text| text.parse().unwrap()).collect();
             all.services.insert(service, ServiceBackends { endpoints, affinity_seconds });
         }
         for line in host_ports {
             let fields: Vec<&str> = line.split_whitespace().collect();
             let address = (fields[1] != "*").then(|| fields[1].parse().unwrap());
-            let port = HostPort { protocol: protocol(fields[0]), address, port: fields[2].parse().unwrap() };
+            let port = HostPort {
+                protocol: protocol(fields[0]),
+                address,
+                port: fields[2].parse().unwrap(),
+            };
             all.host_ports.insert(port, fields[3].parse().unwrap());
         }
         all
@@ -352,19 +488,29 @@ mod tests {
     fn uses_own_table_and_masquerades_only_egress() {
         let text = install(TARGET, &Forwarding::default());
         assert!(text.contains("ip saddr 10.4.8.0/22 oifname != \"pwab\" masquerade"));
-        assert!(text.lines().all(|line| line.contains(" ip piecework_a")), "only our own table: {text}");
+        assert!(
+            text.lines().all(|line| line.contains(" ip piecework_a")),
+            "only our own table: {text}"
+        );
         // At startup, the agent treats the table as complete if this chain exists.
         let chains: Vec<&str> = text.lines().filter(|line| line.starts_with("add chain")).collect();
-        assert!(chains.last().is_some_and(|line| line.contains(&format!(" {LAST_CHAIN} "))), "{text}");
+        assert!(
+            chains.last().is_some_and(|line| line.contains(&format!(" {LAST_CHAIN} "))),
+            "{text}"
+        );
     }
 
     #[test]
     fn clamps_mss_to_route_mtu() {
         let text = install(TARGET, &Forwarding::default());
-        let rule = "add rule ip piecework_a segments iifname \"pwab\" tcp flags syn tcp option maxseg size set rt mtu";
+        let rule = "add rule ip piecework_a segments iifname \"pwab\" tcp flags syn tcp option \
+             maxseg size set rt mtu";
         assert!(text.lines().any(|line| line == rule), "{text}");
         // The egress route is known only in the forward hook.
-        assert!(text.contains("add chain ip piecework_a segments { type filter hook forward "), "{text}");
+        assert!(
+            text.contains("add chain ip piecework_a segments { type filter hook forward "),
+            "{text}"
+        );
     }
 
     #[test]
@@ -398,7 +544,8 @@ mod tests {
                 &[
                     "add chain tcp_10.96.0.5_80",
                     "flush chain tcp_10.96.0.5_80",
-                    "add rule tcp_10.96.0.5_80 meta l4proto tcp dnat ip addr . port to numgen random mod 2 map { 0 : 10.4.8.2 . 8080, 1 : 10.4.8.3 . 8080 }",
+                    "add rule tcp_10.96.0.5_80 meta l4proto tcp dnat ip addr . port to numgen \
+                     random mod 2 map { 0 : 10.4.8.2 . 8080, 1 : 10.4.8.3 . 8080 }",
                     "add element itself { 10.4.8.3 . 10.4.8.3 }",
                 ],
             ),
@@ -418,13 +565,17 @@ mod tests {
                 &[
                     "add chain udp_10.96.0.5_53",
                     "flush chain udp_10.96.0.5_53",
-                    "add set udp_10.96.0.5_53_10.4.8.3_53 { type ipv4_addr; size 4096; flags dynamic, timeout; }",
+                    "add set udp_10.96.0.5_53_10.4.8.3_53 { type ipv4_addr; size 4096; \
+                     flags dynamic, timeout; }",
                     "add chain udp_10.96.0.5_53_10.4.8.3_53",
                     "flush chain udp_10.96.0.5_53_10.4.8.3_53",
-                    "add rule udp_10.96.0.5_53_10.4.8.3_53 update @udp_10.96.0.5_53_10.4.8.3_53 { ip saddr timeout 60s }",
+                    "add rule udp_10.96.0.5_53_10.4.8.3_53 update @udp_10.96.0.5_53_10.4.8.3_53 { \
+                     ip saddr timeout 60s }",
                     "add rule udp_10.96.0.5_53_10.4.8.3_53 meta l4proto udp dnat to 10.4.8.3:53",
-                    "add rule udp_10.96.0.5_53 ip saddr @udp_10.96.0.5_53_10.4.8.3_53 goto udp_10.96.0.5_53_10.4.8.3_53",
-                    "add rule udp_10.96.0.5_53 numgen random mod 1 vmap { 0 : goto udp_10.96.0.5_53_10.4.8.3_53 }",
+                    "add rule udp_10.96.0.5_53 ip saddr @udp_10.96.0.5_53_10.4.8.3_53 goto \
+                     udp_10.96.0.5_53_10.4.8.3_53",
+                    "add rule udp_10.96.0.5_53 numgen random mod 1 vmap { 0 : goto \
+                     udp_10.96.0.5_53_10.4.8.3_53 }",
                     "add element services { 10.96.0.5 . udp . 53 : goto udp_10.96.0.5_53 }",
                     "add element itself { 10.4.8.3 . 10.4.8.3 }",
                 ],
@@ -438,13 +589,17 @@ mod tests {
                     "flush chain udp_10.96.0.5_53_10.4.8.2_53",
                     "delete chain udp_10.96.0.5_53_10.4.8.2_53",
                     "delete set udp_10.96.0.5_53_10.4.8.2_53",
-                    "add set udp_10.96.0.5_53_10.4.8.3_53 { type ipv4_addr; size 4096; flags dynamic, timeout; }",
+                    "add set udp_10.96.0.5_53_10.4.8.3_53 { type ipv4_addr; size 4096; \
+                     flags dynamic, timeout; }",
                     "add chain udp_10.96.0.5_53_10.4.8.3_53",
                     "flush chain udp_10.96.0.5_53_10.4.8.3_53",
-                    "add rule udp_10.96.0.5_53_10.4.8.3_53 update @udp_10.96.0.5_53_10.4.8.3_53 { ip saddr timeout 60s }",
+                    "add rule udp_10.96.0.5_53_10.4.8.3_53 update @udp_10.96.0.5_53_10.4.8.3_53 { \
+                     ip saddr timeout 60s }",
                     "add rule udp_10.96.0.5_53_10.4.8.3_53 meta l4proto udp dnat to 10.4.8.3:53",
-                    "add rule udp_10.96.0.5_53 ip saddr @udp_10.96.0.5_53_10.4.8.3_53 goto udp_10.96.0.5_53_10.4.8.3_53",
-                    "add rule udp_10.96.0.5_53 numgen random mod 1 vmap { 0 : goto udp_10.96.0.5_53_10.4.8.3_53 }",
+                    "add rule udp_10.96.0.5_53 ip saddr @udp_10.96.0.5_53_10.4.8.3_53 goto \
+                     udp_10.96.0.5_53_10.4.8.3_53",
+                    "add rule udp_10.96.0.5_53 numgen random mod 1 vmap { 0 : goto \
+                     udp_10.96.0.5_53_10.4.8.3_53 }",
                     "delete element itself { 10.4.8.2 . 10.4.8.2 }",
                 ],
             ),
@@ -483,7 +638,8 @@ mod tests {
         ];
         for (index, (old, new, expected)) in rows.into_iter().enumerate() {
             let text = update(TARGET, old, new);
-            let lines: Vec<String> = text.lines().map(|line| line.replace(" ip piecework_a", "")).collect();
+            let lines: Vec<String> =
+                text.lines().map(|line| line.replace(" ip piecework_a", "")).collect();
             assert_eq!(lines, expected, "row {index}");
         }
     }
@@ -491,20 +647,37 @@ mod tests {
     #[test]
     fn node_ports_never_reference_missing_chains() {
         let mut all = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080"], &[]);
-        all.node_ports = all.services.keys().map(|service| ((Protocol::Tcp, 30_080), *service)).collect();
+        all.node_ports =
+            all.services.keys().map(|service| ((Protocol::Tcp, 30_080), *service)).collect();
         let element = "element ip piecework_a node_ports { tcp . 30080 : goto tcp_10.96.0.5_80 }";
-        let line_index = |text: &str, line: &str| text.lines().position(|found| found.starts_with(line));
+        let line_index =
+            |text: &str, line: &str| text.lines().position(|found| found.starts_with(line));
         let added = update(TARGET, &Forwarding::default(), &all);
-        assert!(line_index(&added, "add chain").unwrap() < line_index(&added, &format!("add {element}")).unwrap(), "{added}");
-        assert!(added.contains("add element ip piecework_a behind_node_ports { 10.4.8.2 }"), "{added}");
+        assert!(
+            line_index(&added, "add chain").unwrap()
+                < line_index(&added, &format!("add {element}")).unwrap(),
+            "{added}"
+        );
+        assert!(
+            added.contains("add element ip piecework_a behind_node_ports { 10.4.8.2 }"),
+            "{added}"
+        );
         let removed = update(TARGET, &all, &Forwarding::default());
-        assert!(line_index(&removed, &format!("delete {element}")).unwrap() < line_index(&removed, "delete chain").unwrap(), "{removed}");
+        assert!(
+            line_index(&removed, &format!("delete {element}")).unwrap()
+                < line_index(&removed, "delete chain").unwrap(),
+            "{removed}"
+        );
         assert_eq!(update(TARGET, &all, &all), "");
     }
 
     #[test]
     fn applies_local_traffic_policies() {
-        let service = ServiceAddress { protocol: Protocol::Tcp, address: Ipv4Addr::new(10, 96, 0, 5), port: 80 };
+        let service = ServiceAddress {
+            protocol: Protocol::Tcp,
+            address: Ipv4Addr::new(10, 96, 0, 5),
+            port: 80,
+        };
         let policy = |local: &[&str], from_pods: bool, from_outside: bool| {
             let mut all = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080 10.4.12.2:8080"], &[]);
             all.node_ports.insert((Protocol::Tcp, 30_080), service);
@@ -555,13 +728,28 @@ mod tests {
         ];
         for (index, (all, expected)) in rows.iter().enumerate() {
             let text = update(TARGET, &Forwarding::default(), all).replace(" ip piecework_a", "");
-            let is_relevant = |line: &&str| line.starts_with("add element") || line.starts_with("add rule tcp_10.96.0.5_80_here");
-            let lines: Vec<&str> = text.lines().filter(is_relevant).filter(|line| !line.contains(" itself ")).collect();
+            let is_relevant = |line: &&str| {
+                line.starts_with("add element")
+                    || line.starts_with("add rule tcp_10.96.0.5_80_here")
+            };
+            let lines: Vec<&str> = text
+                .lines()
+                .filter(is_relevant)
+                .filter(|line| !line.contains(" itself "))
+                .collect();
             assert_eq!(lines, *expected, "row {index}");
             // Everything that was added is removed again.
             let removed = update(TARGET, all, &Forwarding::default());
-            assert_eq!(text.matches("add chain").count(), removed.matches("delete chain").count(), "row {index}: {removed}");
-            assert_eq!(text.matches("add element").count(), removed.matches("delete element").count(), "row {index}: {removed}");
+            assert_eq!(
+                text.matches("add chain").count(),
+                removed.matches("delete chain").count(),
+                "row {index}: {removed}"
+            );
+            assert_eq!(
+                text.matches("add element").count(),
+                removed.matches("delete element").count(),
+                "row {index}: {removed}"
+            );
         }
         // Losing the last local endpoint switches to dropping in one transaction.
         let (one, none) = (&rows[1].0, &rows[3].0);
@@ -582,9 +770,19 @@ mod tests {
 
     #[test]
     fn rejects_unmatched_service_addresses() {
-        let forwarding = Forwarding { service_range: "10.96.0.0/12".parse().ok(), ..Forwarding::default() };
+        let forwarding =
+            Forwarding { service_range: "10.96.0.0/12".parse().ok(), ..Forwarding::default() };
         let text = update(TARGET, &Forwarding::default(), &forwarding);
-        assert!(text.contains("refused iifname \"pwab\" ip daddr 10.96.0.0/12 meta l4proto tcp reject with tcp reset"), "{text}");
-        assert_eq!(update(TARGET, &forwarding, &Forwarding::default()), "flush chain ip piecework_a refused\n");
+        assert!(
+            text.contains(
+                "refused iifname \"pwab\" ip daddr 10.96.0.0/12 meta l4proto tcp \
+             reject with tcp reset"
+            ),
+            "{text}"
+        );
+        assert_eq!(
+            update(TARGET, &forwarding, &Forwarding::default()),
+            "flush chain ip piecework_a refused\n"
+        );
     }
 }

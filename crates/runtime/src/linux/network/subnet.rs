@@ -38,8 +38,12 @@ impl Subnet {
         // A VPN may route all of 10.0.0.0/8 or 0.0.0.0/1. Such ranges are sparsely used, so ignore
         // the widest routes until a subnet is free.
         (0..=MIN_RESPECTED_PREFIX).find_map(|min_prefix| {
-            let respected = routes.iter().copied().filter(|(_, mask)| mask.count_ones() >= min_prefix);
-            Self::first_free(hash, &respected.chain(reserved.iter().map(|range| range.bits())).collect::<Vec<_>>())
+            let respected =
+                routes.iter().copied().filter(|(_, mask)| mask.count_ones() >= min_prefix);
+            Self::first_free(
+                hash,
+                &respected.chain(reserved.iter().map(|range| range.bits())).collect::<Vec<_>>(),
+            )
         })
     }
 
@@ -48,7 +52,10 @@ impl Subnet {
         (0..CANDIDATES)
             .map(|step| {
                 let number = (hash.wrapping_add(step) % CANDIDATES) as u32;
-                Subnet { network: Ipv4Addr::from(0x0a00_0000 | number << (32 - PREFIX)), prefix: PREFIX }
+                Subnet {
+                    network: Ipv4Addr::from(0x0a00_0000 | number << (32 - PREFIX)),
+                    prefix: PREFIX,
+                }
             })
             .find(|subnet| !taken.iter().any(|(network, mask)| subnet.overlaps(*network, *mask)))
     }
@@ -66,7 +73,10 @@ impl Subnet {
 
     /// Returns the gateway and range, or `None` if the prefix is invalid.
     pub fn pod_network(&self) -> Option<PodNetwork> {
-        Some(PodNetwork { gateway: self.gateway(), range: AddressRange::new(self.network, self.prefix)? })
+        Some(PodNetwork {
+            gateway: self.gateway(),
+            range: AddressRange::new(self.network, self.prefix)?,
+        })
     }
 
     fn overlaps(&self, network: u32, mask: u32) -> bool {
@@ -91,8 +101,12 @@ impl Subnet {
 
     /// Returns the next free address, if any. Starting after `last` delays reuse.
     pub fn allocate(&self, used: &BTreeSet<Ipv4Addr>, last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-        let first = last.map_or(0, |last| u32::from(last).saturating_sub(u32::from(self.network) + 1) % self.capacity());
-        (0..self.capacity()).map(|step| self.host(2 + (first + step) % self.capacity())).find(|address| !used.contains(address))
+        let first = last.map_or(0, |last| {
+            u32::from(last).saturating_sub(u32::from(self.network) + 1) % self.capacity()
+        });
+        (0..self.capacity())
+            .map(|step| self.host(2 + (first + step) % self.capacity()))
+            .find(|address| !used.contains(address))
     }
 }
 
@@ -104,7 +118,8 @@ fn parse_destinations(routes: &str) -> Vec<(u32, u32)> {
         .skip(1)
         .filter_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
-            let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::from_be);
+            let number =
+                |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::from_be);
             Some([(number(1)?, number(7)?), (number(2)?, u32::MAX)])
         })
         .flatten()
@@ -117,11 +132,14 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const HEAD: &str = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n";
+    const HEAD: &str =
+        "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n";
 
     #[test]
     fn free_networks_are_found() {
-        let row = |destination: &str, mask: &str| format!("eth0\t{destination}\t00000000\t0001\t0\t0\t0\t{mask}\t0\t0\t0\n");
+        let row = |destination: &str, mask: &str| {
+            format!("eth0\t{destination}\t00000000\t0001\t0\t0\t0\t{mask}\t0\t0\t0\n")
+        };
         let default = row("00000000", "00000000");
         let rows = [
             (0x0102, String::new(), Some("10.4.8.0")),
@@ -137,8 +155,17 @@ mod tests {
             (0x0102, row("00000000", "00000080") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
             (0x0102, row("0000000A", "000000FF") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
             // The default gateway, 10.4.8.1, is inside the VPN's range.
-            (0x0102, row("0000000A", "000000FF") + &default.replacen("\t00000000\t0001", "\t0108040A\t0003", 1), Some("10.4.12.0")),
-            (7, (0..=255).map(|second| row(&format!("0000{second:02X}0A"), "0000FFFF")).collect(), None),
+            (
+                0x0102,
+                row("0000000A", "000000FF")
+                    + &default.replacen("\t00000000\t0001", "\t0108040A\t0003", 1),
+                Some("10.4.12.0"),
+            ),
+            (
+                7,
+                (0..=255).map(|second| row(&format!("0000{second:02X}0A"), "0000FFFF")).collect(),
+                None,
+            ),
             // 10.96.0.0/12 is reserved.
             (0x1800, String::new(), Some("10.112.0.0")),
             (0x1bff, String::new(), Some("10.112.0.0")),
@@ -146,13 +173,19 @@ mod tests {
         let reserved = ["10.96.0.0/12".parse().unwrap()];
         for (hash, routes, expected) in rows {
             let chosen = Subnet::choose(hash, &format!("{HEAD}{routes}"), &reserved);
-            assert_eq!(chosen.map(|subnet| subnet.network.to_string()).as_deref(), expected, "{hash:x} {routes}");
+            assert_eq!(
+                chosen.map(|subnet| subnet.network.to_string()).as_deref(),
+                expected,
+                "{hash:x} {routes}"
+            );
         }
     }
 
     #[test]
     fn allocates_addresses_round_robin() {
-        for (prefix, last) in [(24, Ipv4Addr::new(10, 1, 4, 254)), (22, Ipv4Addr::new(10, 1, 7, 254))] {
+        for (prefix, last) in
+            [(24, Ipv4Addr::new(10, 1, 4, 254)), (22, Ipv4Addr::new(10, 1, 7, 254))]
+        {
             let subnet = Subnet { network: Ipv4Addr::new(10, 1, 4, 0), prefix };
             let address = |last| Ipv4Addr::new(10, 1, 4, last);
             let broadcast = Ipv4Addr::from(u32::from(last) + 1);

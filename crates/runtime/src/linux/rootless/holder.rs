@@ -38,7 +38,9 @@ const SLIRP: &str = "slirp4netns";
 /// # Errors
 ///
 /// Fails if the holder cannot be started or `record` fails.
-pub fn start(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Result<(ProcessIdentity, Option<Child>), Error> {
+pub fn start(
+    record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>,
+) -> Result<(ProcessIdentity, Option<Child>), Error> {
     let step = || "start the namespace holder".into();
     let (mut channel, child_channel) = UnixStream::pair().context(step)?;
     // Only the holder keeps the write end, so EOF means that it has exited.
@@ -52,7 +54,9 @@ pub fn start(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Resu
     };
     drop((child_channel, exit_pipe_writer));
     if channel.read_exact(&mut [0]).is_err() {
-        return Err(Error::Failed("the namespace holder failed to create a network namespace".into()));
+        return Err(Error::Failed(
+            "the namespace holder failed to create a network namespace".into(),
+        ));
     }
     let holder = ProcessIdentity::from_pid(child.as_raw()).context(step)?;
     let slirp = try_start_slirp(&holder, &exit_pipe);
@@ -69,7 +73,8 @@ fn run_holder(mut channel: UnixStream, exit_pipe: &OwnedFd) -> ! {
         sys::process::set_disposition(signal, Disposition::Ignore);
     }
     let created = unshare(CloneFlags::CLONE_NEWNET).is_ok() && network::set_up_loopback().is_ok();
-    let recorded = created && channel.write_all(b"\n").is_ok() && channel.read_exact(&mut [0]).is_ok();
+    let recorded =
+        created && channel.write_all(b"\n").is_ok() && channel.read_exact(&mut [0]).is_ok();
     if recorded {
         sys::process::park_forever(Some(exit_pipe.as_fd()));
     }

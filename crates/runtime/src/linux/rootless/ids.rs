@@ -19,7 +19,8 @@ use nix::{
 use crate::{Error, error::Context as _, sys};
 
 /// Tells the user how to get subordinate IDs.
-pub const SUBID_HINT: &str = "install the package `uidmap`, and add your user to /etc/subuid and /etc/subgid";
+pub const SUBID_HINT: &str =
+    "install the package `uidmap`, and add your user to /etc/subuid and /etc/subgid";
 
 /// A user's range of subordinate IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,9 +35,10 @@ fn find_range(content: &str, name: &str, id: u32) -> Option<SubIdRange> {
     content.lines().find_map(|line| {
         let fields: Vec<&str> = line.trim().split(':').collect();
         match fields[..] {
-            [owner, first, count] if owner == name || owner == id => {
-                Some(SubIdRange { first: first.parse().ok()?, count: count.parse().ok().filter(|count| *count > 0)? })
-            }
+            [owner, first, count] if owner == name || owner == id => Some(SubIdRange {
+                first: first.parse().ok()?,
+                count: count.parse().ok().filter(|count| *count > 0)?,
+            }),
             _ => None,
         }
     })
@@ -69,7 +71,9 @@ impl IdMapper {
     pub fn start() -> Result<Self, Error> {
         let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
         let name = User::from_uid(uid).ok().flatten().map(|user| user.name).unwrap_or_default();
-        let read = |path: &str| find_range(&fs::read_to_string(path).unwrap_or_default(), &name, uid.as_raw());
+        let read = |path: &str| {
+            find_range(&fs::read_to_string(path).unwrap_or_default(), &name, uid.as_raw())
+        };
         let (Some(uids), Some(gids)) = (read("/etc/subuid"), read("/etc/subgid")) else {
             return Ok(IdMapper { helper: None, uid, gid });
         };
@@ -104,13 +108,22 @@ impl IdMapper {
             }
         }
         if !fs::read_to_string("/proc/self/uid_map").context(step)?.trim().is_empty() {
-            return Err(Error::Failed("newgidmap failed: check that /etc/subgid has the same user as /etc/subuid".into()));
+            return Err(Error::Failed(
+                "newgidmap failed: check that /etc/subgid has the same user as /etc/subuid".into(),
+            ));
         }
         tracing::debug!("containers can run only as root; to allow other users, {SUBID_HINT}");
         // An unprivileged process must deny `setgroups` before writing its own `gid_map`.
-        let files = [("setgroups", "deny".to_owned()), ("uid_map", format!("0 {} 1", self.uid)), ("gid_map", format!("0 {} 1", self.gid))];
+        let files = [
+            ("setgroups", "deny".to_owned()),
+            ("uid_map", format!("0 {} 1", self.uid)),
+            ("gid_map", format!("0 {} 1", self.gid)),
+        ];
         // Ubuntu allows creating the namespace but denies these writes.
-        files.iter().try_for_each(|(file, text)| fs::write(format!("/proc/self/{file}"), text)).map_err(super::userns_denied)
+        files
+            .iter()
+            .try_for_each(|(file, text)| fs::write(format!("/proc/self/{file}"), text))
+            .map_err(super::userns_denied)
     }
 }
 
@@ -118,7 +131,8 @@ impl IdMapper {
 /// range.
 fn run_map_helper(helper: &str, target: &str, host_id: u32, range: SubIdRange) -> bool {
     let numbers = [0, host_id, 1, 1, range.first, range.count].map(|number| number.to_string());
-    let status: io::Result<_> = Command::new(helper).arg(target).args(numbers).stdin(Stdio::null()).status();
+    let status: io::Result<_> =
+        Command::new(helper).arg(target).args(numbers).stdin(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
 }
 
@@ -128,16 +142,20 @@ mod tests {
 
     #[test]
     fn finds_max_mapped_id() {
-        for (map, expected) in
-            [("         0          0 4294967295\n", 4_294_967_294), ("0 1000 1\n1 100000 65536\n", 65_536), ("0 1000 1\n", 0), ("", 0)]
-        {
+        for (map, expected) in [
+            ("         0          0 4294967295\n", 4_294_967_294),
+            ("0 1000 1\n1 100000 65536\n", 65_536),
+            ("0 1000 1\n", 0),
+            ("", 0),
+        ] {
             assert_eq!(max_mapped_id(map), expected, "{map}");
         }
     }
 
     #[test]
     fn finds_subordinate_id_range() {
-        let content = "# people\nann:100000:65536\n1001:165536:65536\nann:5:5\nbad:x:1\nempty:1:0\n";
+        let content =
+            "# people\nann:100000:65536\n1001:165536:65536\nann:5:5\nbad:x:1\nempty:1:0\n";
         let rows = [
             ("ann", 1000, Some((100_000, 65_536))),
             ("bob", 1001, Some((165_536, 65_536))),
@@ -146,7 +164,11 @@ mod tests {
             ("empty", 1004, None),
         ];
         for (name, id, expected) in rows {
-            assert_eq!(find_range(content, name, id).map(|range| (range.first, range.count)), expected, "{name}");
+            assert_eq!(
+                find_range(content, name, id).map(|range| (range.first, range.count)),
+                expected,
+                "{name}"
+            );
         }
     }
 }

@@ -57,7 +57,10 @@ pub(crate) fn check_ids(uid: u32, gid: u32) -> Result<(), String> {
     if uid.max(gid) <= max_id {
         return Ok(());
     }
-    Err(format!("user {uid} or group {gid} is not mapped (the highest ID is {max_id}): {}", ids::SUBID_HINT))
+    Err(format!(
+        "user {uid} or group {gid} is not mapped (the highest ID is {max_id}): {}",
+        ids::SUBID_HINT
+    ))
 }
 
 /// Returns the highest GID mapped in this user namespace.
@@ -104,7 +107,14 @@ pub fn enter(directory: &Path) -> Result<RootlessSession, Error> {
     let step = || format!("use {}", path.display());
     let mut slirp = None;
     for _ in 0..MAX_ATTEMPTS {
-        let mut record = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path).context(step)?;
+        let mut record = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&path)
+            .context(step)?;
         let exclusive = match record.try_lock() {
             Ok(()) => true,
             // The creator downgrades its lock once the namespaces exist.
@@ -120,16 +130,21 @@ pub fn enter(directory: &Path) -> Result<RootlessSession, Error> {
             Some(holder) => join(&holder)?,
             None if exclusive => {
                 let holder;
-                (holder, slirp) = create_namespaces(|started| write_record(&mut record, started).context(step))?;
+                (holder, slirp) =
+                    create_namespaces(|started| write_record(&mut record, started).context(step))?;
                 bridge_netns::set_namespace(open_namespace(&holder, "net")?);
             }
             None => continue,
         }
         record.lock_shared().context(step)?;
-        let _ = EXECUTABLE.set(File::open(&executable).context(|| format!("open {}", executable.display()))?);
+        let _ = EXECUTABLE
+            .set(File::open(&executable).context(|| format!("open {}", executable.display()))?);
         return Ok(RootlessSession { record, directory: directory.to_owned(), slirp });
     }
-    Err(Error::Failed(format!("{}: too much contention with other piecework processes; try again", path.display())))
+    Err(Error::Failed(format!(
+        "{}: too much contention with other piecework processes; try again",
+        path.display()
+    )))
 }
 
 impl RootlessSession {
@@ -163,7 +178,9 @@ impl RootlessSession {
     /// Checks for sandbox or rootfs mounts strictly below the data directory, which may itself be a
     /// mount point.
     fn is_used(&self) -> io::Result<bool> {
-        Ok(mounts::current()?.iter().any(|mount| mount.mount_point.parent().is_some_and(|parent| parent.starts_with(&self.directory))))
+        Ok(mounts::current()?.iter().any(|mount| {
+            mount.mount_point.parent().is_some_and(|parent| parent.starts_with(&self.directory))
+        }))
     }
 }
 
@@ -181,26 +198,35 @@ fn write_record(record: &mut File, holder: &ProcessIdentity) -> io::Result<()> {
     record.write_all(serde_json::to_string(holder)?.as_bytes())
 }
 
-fn create_namespaces(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Result<(ProcessIdentity, Option<Child>), Error> {
+fn create_namespaces(
+    record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>,
+) -> Result<(ProcessIdentity, Option<Child>), Error> {
     let mapper = ids::IdMapper::start()?;
-    unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS).map_err(|error| userns_denied(error.into()))?;
+    unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)
+        .map_err(|error| userns_denied(error.into()))?;
     mapper.map()?;
     // Propagate mounts from the host, but not to it.
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>).map_err(|error| userns_denied(error.into()))?;
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
+        .map_err(|error| userns_denied(error.into()))?;
     holder::start(record)
 }
 
 /// User namespaces can be disabled in several ways that the error does not distinguish.
 fn userns_denied(source: io::Error) -> Error {
     Error::Unsupported(format!(
-        "containers need root or user namespaces, which this host denies ({source}): run piecework with sudo, enable user namespaces (sysctl user.max_user_namespaces, \
+        "containers need root or user namespaces, which this host denies ({source}): run \
+         piecework with sudo, enable user namespaces (sysctl user.max_user_namespaces, \
          kernel.apparmor_restrict_unprivileged_userns), or start the server with --no-agent"
     ))
 }
 
 fn join(holder: &ProcessIdentity) -> Result<(), Error> {
     let step = || "join the existing rootless namespaces".into();
-    let (user, mounts, network) = (open_namespace(holder, "user")?, open_namespace(holder, "mnt")?, open_namespace(holder, "net")?);
+    let (user, mounts, network) = (
+        open_namespace(holder, "user")?,
+        open_namespace(holder, "mnt")?,
+        open_namespace(holder, "net")?,
+    );
     let cwd = std::env::current_dir();
     setns(user.as_fd(), CloneFlags::CLONE_NEWUSER).context(step)?;
     setns(mounts.as_fd(), CloneFlags::CLONE_NEWNS).context(step)?;

@@ -30,7 +30,13 @@ pub async fn connect(directory: &Path, id: &str, port: u16) -> Result<Box<dyn Du
     let (directory, id) = (directory.to_owned(), id.to_owned());
     let lookup = crate::linux::blocking(move || {
         let record = sandbox::read_record(&directory)?.ok_or(Error::NotFound(id))?;
-        Ok((record.spec.own_network.then(|| PinnedNamespaces::from_spec(&directory, &record.spec).network()), record.address))
+        Ok((
+            record
+                .spec
+                .own_network
+                .then(|| PinnedNamespaces::from_spec(&directory, &record.spec).network()),
+            record.address,
+        ))
     });
     let (network, address) = lookup.await?;
     connect_in(network, address, port).await
@@ -41,15 +47,26 @@ pub async fn connect(directory: &Path, id: &str, port: u16) -> Result<Box<dyn Du
 /// # Errors
 ///
 /// Fails if the namespace cannot be entered or no address accepts the connection.
-pub async fn connect_in(network: Option<PathBuf>, pod_ip: Option<Ipv4Addr>, port: u16) -> Result<Box<dyn Duplex>, Error> {
-    let addresses = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].into_iter().chain(pod_ip.map(IpAddr::V4));
+pub async fn connect_in(
+    network: Option<PathBuf>,
+    pod_ip: Option<Ipv4Addr>,
+    port: u16,
+) -> Result<Box<dyn Duplex>, Error> {
+    let addresses = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
+        .into_iter()
+        .chain(pod_ip.map(IpAddr::V4));
     let mut first_error = None;
     for address in addresses {
         let network = network.clone();
         // Use a dedicated thread, because a pool thread would stay in the namespace.
-        let create = move || crate::namespace_scope::run_in_thread(|| create_socket(network, address)).context(|| "enter the Pod's network".into())?;
+        let create = move || {
+            crate::namespace_scope::run_in_thread(|| create_socket(network, address))
+                .context(|| "enter the Pod's network".into())?
+        };
         let connected = match crate::linux::blocking(create).await? {
-            Ok(socket) => timeout(CONNECT_TIMEOUT, socket.connect((address, port).into())).await.unwrap_or_else(|elapsed| Err(elapsed.into())),
+            Ok(socket) => timeout(CONNECT_TIMEOUT, socket.connect((address, port).into()))
+                .await
+                .unwrap_or_else(|elapsed| Err(elapsed.into())),
             Err(error) => Err(error),
         };
         match connected {
@@ -61,15 +78,20 @@ pub async fn connect_in(network: Option<PathBuf>, pod_ip: Option<Ipv4Addr>, port
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    Err(first_error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())).context(|| format!("connect to port {port} in the Pod"))
+    Err(first_error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
+        .context(|| format!("connect to port {port} in the Pod"))
 }
 
 /// Enters the namespace and creates a socket, which stays bound to it. The inner error means that
 /// the address family is unsupported.
-fn create_socket(network: Option<PathBuf>, address: IpAddr) -> Result<io::Result<TcpSocket>, Error> {
+fn create_socket(
+    network: Option<PathBuf>,
+    address: IpAddr,
+) -> Result<io::Result<TcpSocket>, Error> {
     if let Some(path) = network {
         let namespace = File::open(&path).context(|| format!("open {}", path.display()))?;
-        setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET).context(|| "join the Pod's network".into())?;
+        setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)
+            .context(|| "join the Pod's network".into())?;
     }
     Ok(if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() })
 }

@@ -18,6 +18,9 @@ use std::{
     sync::Arc,
 };
 
+use piecework_fs::remove_tree;
+use tokio::time::Instant;
+
 use self::namespaces::PinnedNamespaces;
 use super::{
     cgroup::{Layout, hierarchy},
@@ -35,14 +38,13 @@ use super::{
     },
 };
 use crate::{Error, SandboxSpec, clock, error::Context as _, resolver};
-use piecework_fs::remove_tree;
-use tokio::time::Instant;
 
 /// The kernel's limit for a host name, in bytes.
 const MAX_HOSTNAME_BYTES: usize = 64;
 /// The start of `/etc/hosts`, identical to the kubelet's. Conformance tests check the first line.
-const MANAGED_HOSTS: &str = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
-    fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n";
+const MANAGED_HOSTS: &str = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n\
+     ::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\n\
+     fe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n";
 /// The header placed before the host's own `/etc/hosts` for host-network Pods.
 const HOST_NETWORK_HOSTS: &str = "# Kubernetes-managed hosts file (host network).\n";
 
@@ -64,7 +66,8 @@ pub struct HostContext<'a> {
 ///
 /// Fails if the record is unreadable or invalid.
 pub fn read_record(directory: &Path) -> Result<Option<SandboxRecord>, Error> {
-    records::read(&directory.join(records::SANDBOX)).context(|| format!("read sandbox {}", directory.display()))
+    records::read(&directory.join(records::SANDBOX))
+        .context(|| format!("read sandbox {}", directory.display()))
 }
 
 /// Returns the live pause process that holds the sandbox's shared PID namespace, if any.
@@ -74,13 +77,18 @@ pub fn read_record(directory: &Path) -> Result<Option<SandboxRecord>, Error> {
 /// Fails if its record or liveness cannot be read.
 pub fn pause_process(directory: &Path) -> Result<Option<ProcessIdentity>, Error> {
     let step = || format!("check the pause process of {}", directory.display());
-    let holder: Option<ProcessIdentity> = records::read(&directory.join(records::PROCESSES)).context(step)?;
+    let holder: Option<ProcessIdentity> =
+        records::read(&directory.join(records::PROCESSES)).context(step)?;
     let Some(holder) = holder else { return Ok(None) };
     Ok(holder.is_alive().context(step)?.then_some(holder))
 }
 
 /// Returns whether all of the sandbox's namespaces exist, which is not the case after a reboot.
-fn is_complete(directory: &Path, pins: &PinnedNamespaces, spec: &SandboxSpec) -> Result<bool, Error> {
+fn is_complete(
+    directory: &Path,
+    pins: &PinnedNamespaces,
+    spec: &SandboxSpec,
+) -> Result<bool, Error> {
     if !pins.all_pinned() {
         return Ok(false);
     }
@@ -96,8 +104,12 @@ fn is_complete(directory: &Path, pins: &PinnedNamespaces, spec: &SandboxSpec) ->
 ///
 /// Fails if the spec needs root in rootless mode or a setup step fails.
 pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord, Error> {
-    if let Some((field, requirement)) = unsupported_rootless_field(host.layout, spec).filter(|_| rootless::is_active()) {
-        return Err(Error::Unsupported(format!("{field} needs {requirement}; run piecework as root")));
+    if let Some((field, requirement)) =
+        unsupported_rootless_field(host.layout, spec).filter(|_| rootless::is_active())
+    {
+        return Err(Error::Unsupported(format!(
+            "{field} needs {requirement}; run piecework as root"
+        )));
     }
     let directory = host.directories.sandbox(&spec.id)?;
     let pins = PinnedNamespaces::from_spec(&directory, spec);
@@ -144,7 +156,12 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
 
 /// Tears down a sandbox whose address is not recorded. The address is released even if the rest
 /// fails, for example with `EMFILE`, since a later removal would not find it.
-fn tear_down_unrecorded(host: HostContext<'_>, id: &str, directory: &Path, address: Ipv4Addr) -> Result<(), Error> {
+fn tear_down_unrecorded(
+    host: HostContext<'_>,
+    id: &str,
+    directory: &Path,
+    address: Ipv4Addr,
+) -> Result<(), Error> {
     let pins = PinnedNamespaces::all(directory);
     if let Some(namespace) = pins.network_inode() {
         host.network.track_lingering(address, namespace);
@@ -157,7 +174,10 @@ fn tear_down_unrecorded(host: HostContext<'_>, id: &str, directory: &Path, addre
 }
 
 /// Returns a Pod field that rootless mode cannot support, and what it requires.
-fn unsupported_rootless_field(layout: &Layout, spec: &SandboxSpec) -> Option<(&'static str, &'static str)> {
+fn unsupported_rootless_field(
+    layout: &Layout,
+    spec: &SandboxSpec,
+) -> Option<(&'static str, &'static str)> {
     let host = "the host's namespaces";
     [
         (spec.host_pid, "hostPID", host),
@@ -181,7 +201,11 @@ fn set_up(
     let link = if cni.is_some() { Link::Services } else { Link::Primary };
     // Do this before pinning the namespaces, which marks the sandbox as complete.
     shared_memory::create(directory, spec)?;
-    let pooled = if spec.own_network && link == Link::Primary { host.network.take_pooled(&mut host_netlink) } else { None };
+    let pooled = if spec.own_network && link == Link::Primary {
+        host.network.take_pooled(&mut host_netlink)
+    } else {
+        None
+    };
     let enter = || host.network.enter_pooled(pooled.as_ref()?, address?);
     let configure = |is_reused: bool| {
         if let Some(address) = address.filter(|_| !is_reused) {
@@ -196,22 +220,36 @@ fn set_up(
     if link == Link::Primary {
         host.network.netns_pool.register(spec, netns_created_at);
     }
-    let cni_address = cni.map(|paths| cni::add(paths, host.directories, spec, &pins.network())).transpose()?;
-    let (address, services_address) = if cni_address.is_some() { (cni_address, address) } else { (address, None) };
-    let record = SandboxRecord { spec: spec.clone(), address, created_at: clock::now(), etc: etc_files(spec, address), services_address };
+    let cni_address =
+        cni.map(|paths| cni::add(paths, host.directories, spec, &pins.network())).transpose()?;
+    let (address, services_address) =
+        if cni_address.is_some() { (cni_address, address) } else { (address, None) };
+    let record = SandboxRecord {
+        spec: spec.clone(),
+        address,
+        created_at: clock::now(),
+        etc: etc_files(spec, address),
+        services_address,
+    };
     shared_etc::create(directory, &record)?;
     if spec.share_processes && !spec.host_pid {
         start_pause(host, &spec.id, directory)?;
     }
-    records::write(&directory.join(records::SANDBOX), &record, false).context(|| "write sandbox.json".into())?;
+    records::write(&directory.join(records::SANDBOX), &record, false)
+        .context(|| "write sandbox.json".into())?;
     Ok(record)
 }
 
 /// Returns the `/etc` files that are mounted into each of the Pod's containers.
 pub(crate) fn etc_files(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> Vec<EtcFile> {
     let hostname: String = spec.hostname.chars().take(MAX_HOSTNAME_BYTES).collect();
-    let resolver = spec.resolv_conf.clone().unwrap_or_else(|| resolver::host_resolv_conf(spec.own_network));
-    let files = [("hostname", format!("{hostname}\n")), ("hosts", hosts_file(spec, &hostname, address)), ("resolv.conf", resolver)];
+    let resolver =
+        spec.resolv_conf.clone().unwrap_or_else(|| resolver::host_resolv_conf(spec.own_network));
+    let files = [
+        ("hostname", format!("{hostname}\n")),
+        ("hosts", hosts_file(spec, &hostname, address)),
+        ("resolv.conf", resolver),
+    ];
     files.map(|(name, content)| EtcFile { target: format!("/etc/{name}"), content }).into()
 }
 
@@ -230,7 +268,12 @@ fn start_pause(host: HostContext<'_>, id: &str, directory: &Path) -> Result<(), 
 /// # Errors
 ///
 /// Fails if a resource cannot be released or a CNI plugin fails.
-pub fn tear_down(host: HostContext<'_>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
+pub fn tear_down(
+    host: HostContext<'_>,
+    id: &str,
+    directory: &Path,
+    address: Option<Ipv4Addr>,
+) -> Result<(), Error> {
     hierarchy::discard(host.layout, &host.directories.cgroup_sandbox(id))?;
     // Continue if this fails: the CNI record outlives the sandbox, so it is retried later.
     let network = PinnedNamespaces::all(directory).network();
@@ -245,7 +288,12 @@ pub fn tear_down(host: HostContext<'_>, id: &str, directory: &Path, address: Opt
 /// # Errors
 ///
 /// Fails if unmounting or deleting fails.
-pub fn discard(host: HostContext<'_>, directory: &Path, address: Option<Ipv4Addr>, pooled: Option<PooledNetns>) -> Result<(), Error> {
+pub fn discard(
+    host: HostContext<'_>,
+    directory: &Path,
+    address: Option<Ipv4Addr>,
+    pooled: Option<PooledNetns>,
+) -> Result<(), Error> {
     let pins = PinnedNamespaces::all(directory);
     if let Some(address) = address.filter(|_| pooled.is_none())
         && let Some(namespace) = pins.network_inode()
@@ -255,10 +303,14 @@ pub fn discard(host: HostContext<'_>, directory: &Path, address: Option<Ipv4Addr
     pins.release()?;
     shared_memory::release(directory)?;
     shared_etc::release(directory)?;
-    tmpfs::remove_containers(host.intents, directory, |root, isolated| host.roots.release(root, isolated))?;
+    tmpfs::remove_containers(host.intents, directory, |root, isolated| {
+        host.roots.release(root, isolated)
+    })?;
     let record = directory.join(records::SANDBOX);
     match fs::remove_file(&record) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error).context(|| format!("delete {}", record.display())),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            return Err(error).context(|| format!("delete {}", record.display()));
+        }
         _ => {}
     }
     // Release the address only after the record is gone, so that a retry cannot take it from its
@@ -270,7 +322,9 @@ pub fn discard(host: HostContext<'_>, directory: &Path, address: Option<Ipv4Addr
         host.network.release(address);
     }
     match remove_tree(directory) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context(|| format!("delete {}", directory.display())),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).context(|| format!("delete {}", directory.display()))
+        }
         _ => Ok(()),
     }
 }
@@ -280,7 +334,10 @@ fn hosts_file(spec: &SandboxSpec, hostname: &str, address: Option<Ipv4Addr>) -> 
     match (address, &spec.domain) {
         (Some(address), Some(domain)) => {
             // The hostname may already be fully qualified (`setHostnameAsFQDN`).
-            let short_name = hostname.strip_suffix(domain.as_str()).and_then(|short_name| short_name.strip_suffix('.')).unwrap_or(hostname);
+            let short_name = hostname
+                .strip_suffix(domain.as_str())
+                .and_then(|short_name| short_name.strip_suffix('.'))
+                .unwrap_or(hostname);
             text.push_str(&format!("{address}\t{short_name}.{domain}\t{short_name}\n"));
         }
         (Some(address), None) => text.push_str(&format!("{address}\t{hostname}\n")),
@@ -307,14 +364,22 @@ mod tests {
         let address = Some(Ipv4Addr::new(10, 1, 2, 3));
         let mut spec = SandboxSpec::default();
         let plain = hosts_file(&spec, "web-0", address);
-        assert!(plain.starts_with("# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n"), "{plain}");
+        assert!(
+            plain.starts_with("# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n"),
+            "{plain}"
+        );
         assert!(plain.ends_with("fe00::2\tip6-allrouters\n10.1.2.3\tweb-0\n"), "{plain}");
         assert!(hosts_file(&spec, "web-0", None).starts_with("# Kubernetes-managed hosts file"));
         spec.domain = Some("web.default.svc.cluster.local".into());
         spec.hosts = vec!["10.9.9.9\tother".into()];
         for hostname in ["web-0", "web-0.web.default.svc.cluster.local"] {
             let text = hosts_file(&spec, hostname, address);
-            assert!(text.ends_with("10.1.2.3\tweb-0.web.default.svc.cluster.local\tweb-0\n10.9.9.9\tother\n"), "{text}");
+            assert!(
+                text.ends_with(
+                    "10.1.2.3\tweb-0.web.default.svc.cluster.local\tweb-0\n10.9.9.9\tother\n"
+                ),
+                "{text}"
+            );
         }
     }
 }

@@ -42,7 +42,10 @@ impl PinnedNamespaces {
             IPC => !spec.host_ipc,
             _ => true,
         };
-        PinnedNamespaces { directory: sandbox.to_owned(), kinds: KINDS.iter().copied().filter(|kind| is_needed(kind)).collect() }
+        PinnedNamespaces {
+            directory: sandbox.to_owned(),
+            kinds: KINDS.iter().copied().filter(|kind| is_needed(kind)).collect(),
+        }
     }
 
     /// Returns all possible pins.
@@ -93,7 +96,9 @@ impl PinnedNamespaces {
             let entered = enter();
             let is_reused = |kind: &str| kind == NETWORK && entered.is_some();
             let mut flags = CloneFlags::CLONE_NEWUTS;
-            for (kind, flag) in [(IPC, CloneFlags::CLONE_NEWIPC), (NETWORK, CloneFlags::CLONE_NEWNET)] {
+            for (kind, flag) in
+                [(IPC, CloneFlags::CLONE_NEWIPC), (NETWORK, CloneFlags::CLONE_NEWNET)]
+            {
                 if self.kinds.contains(&kind) && !is_reused(kind) {
                     flags |= flag;
                 }
@@ -125,7 +130,8 @@ impl PinnedNamespaces {
                 Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
                 Err(error) => return Err(error).context(|| format!("unmount {}", path.display())),
             }
-            // Deleting the file also drops copies of the mount in other mount namespaces, such as those of running shims.
+            // Deleting the file also drops copies of the mount in other mount namespaces, such as
+            // those of running shims.
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(error).context(|| format!("delete {}", path.display()));

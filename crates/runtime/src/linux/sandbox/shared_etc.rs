@@ -50,10 +50,19 @@ pub fn create(sandbox: &Path, record: &SandboxRecord) -> Result<(), Error> {
     let size = SHARED_ETC_BYTES + record.etc.iter().map(|file| file.content.len()).sum::<usize>();
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     fs::create_dir(&directory).context(step)?;
-    mount(Some("tmpfs"), &directory, Some("tmpfs"), flags, Some(format!("mode=700,size={size}").as_str())).context(step)?;
+    mount(
+        Some("tmpfs"),
+        &directory,
+        Some("tmpfs"),
+        flags,
+        Some(format!("mode=700,size={size}").as_str()),
+    )
+    .context(step)?;
     for file in &record.etc {
         let path = path(&directory, file);
-        fs::write(&path, &file.content).and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644))).context(step)?;
+        fs::write(&path, &file.content)
+            .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)))
+            .context(step)?;
     }
     Ok(())
 }

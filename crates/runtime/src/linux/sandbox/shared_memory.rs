@@ -57,7 +57,9 @@ pub fn remove_mount(mount_point: &Path) -> Result<(), Error> {
         Err(error) => return Err(error).context(|| format!("unmount {}", mount_point.display())),
     }
     match fs::remove_dir(mount_point) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(|| format!("delete {}", mount_point.display())),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).context(|| format!("delete {}", mount_point.display()))
+        }
         _ => Ok(()),
     }
 }

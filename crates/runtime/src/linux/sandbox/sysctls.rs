@@ -12,8 +12,10 @@ const MAX_PING_GID: u32 = i32::MAX as u32;
 /// Allows unprivileged low ports and ping in a new network namespace, like containerd.
 pub fn set_defaults() {
     let ping_range = format!("0 {}", rootless::max_gid().min(MAX_PING_GID));
-    for (path, value) in [("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"), ("/proc/sys/net/ipv4/ping_group_range", ping_range.as_str())]
-    {
+    for (path, value) in [
+        ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
+        ("/proc/sys/net/ipv4/ping_group_range", ping_range.as_str()),
+    ] {
         // Best effort, since some hosts forbid this.
         if let Err(error) = fs::write(path, value) {
             tracing::debug!(path, value, %error, "failed to set a default sysctl");
@@ -37,11 +39,22 @@ pub fn set(spec: &SandboxSpec) -> Result<(), Error> {
 /// Returns a sysctl's `/proc/sys` path if it is private to the sandbox.
 fn sysctl_path(name: &str, spec: &SandboxSpec) -> Result<PathBuf, String> {
     // Either separator is allowed. With slashes, dots are literal.
-    let parts: Vec<&str> = if name.contains('/') { name.split('/').collect() } else { name.split('.').collect() };
+    let parts: Vec<&str> =
+        if name.contains('/') { name.split('/').collect() } else { name.split('.').collect() };
     if parts.iter().any(|part| part.is_empty() || *part == "." || *part == "..") {
         return Err(format!("invalid sysctl name {name:?}"));
     }
-    let ipc_sysctls = ["shmmax", "shmall", "shmmni", "shm_rmid_forced", "msgmax", "msgmnb", "msgmni", "sem", "auto_msgmni"];
+    let ipc_sysctls = [
+        "shmmax",
+        "shmall",
+        "shmmni",
+        "shm_rmid_forced",
+        "msgmax",
+        "msgmnb",
+        "msgmni",
+        "sem",
+        "auto_msgmni",
+    ];
     let (is_private, namespace) = match parts[..] {
         ["net", _, ..] => (spec.own_network, "network"),
         ["fs", "mqueue", _] => (!spec.host_ipc, "IPC namespace"),
@@ -50,7 +63,9 @@ fn sysctl_path(name: &str, spec: &SandboxSpec) -> Result<PathBuf, String> {
         _ => return Err(format!("sysctl {name:?} is not namespaced")),
     };
     if !is_private {
-        return Err(format!("sysctl {name:?} is not allowed because the Pod shares the host's {namespace}"));
+        return Err(format!(
+            "sysctl {name:?} is not allowed because the Pod shares the host's {namespace}"
+        ));
     }
     Ok(["/proc/sys"].iter().chain(&parts).collect())
 }
@@ -65,7 +80,11 @@ mod tests {
         let host = SandboxSpec { host_ipc: true, ..SandboxSpec::default() };
         let rows = [
             ("net.ipv4.ip_forward", &own, Some("/proc/sys/net/ipv4/ip_forward")),
-            ("net/ipv4/conf/eth0.1/forwarding", &own, Some("/proc/sys/net/ipv4/conf/eth0.1/forwarding")),
+            (
+                "net/ipv4/conf/eth0.1/forwarding",
+                &own,
+                Some("/proc/sys/net/ipv4/conf/eth0.1/forwarding"),
+            ),
             ("net.ipv4.ip_forward", &host, None),
             ("kernel.shmmax", &own, Some("/proc/sys/kernel/shmmax")),
             ("kernel.shmmax", &host, None),

@@ -74,20 +74,41 @@ impl Trash {
     /// Blocks until no earlier sandbox with this ID is queued or being cleaned up, because the
     /// cgroup path would be the same.
     pub fn wait_for_id(&self, id: &str) {
-        let mut state =
-            self.wait_while(|state| state.current.as_deref() == Some(id) || state.queue.iter().any(|entry| entry.id == id));
-        state.deferred.iter_mut().filter(|entry| entry.id == id).for_each(|entry| entry.id_in_use = true);
+        let mut state = self.wait_while(|state| {
+            state.current.as_deref() == Some(id) || state.queue.iter().any(|entry| entry.id == id)
+        });
+        state
+            .deferred
+            .iter_mut()
+            .filter(|entry| entry.id == id)
+            .for_each(|entry| entry.id_in_use = true);
     }
 }
 
 impl Shared {
     /// Queues a sandbox without processes for cleanup. Blocks only if the queue is full.
-    pub(crate) fn move_to_trash(self: &Arc<Self>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
+    pub(crate) fn move_to_trash(
+        self: &Arc<Self>,
+        id: &str,
+        directory: &Path,
+        address: Option<Ipv4Addr>,
+    ) -> Result<(), Error> {
         let destination = rename_into_trash(&self.directories.trash(), id, directory)?;
         // Wait only for a running worker. Waiters could otherwise occupy every pool thread and
         // deadlock.
-        let state = self.trash.wait_while(|state| state.current.is_some() && state.queue.len() >= MAX_QUEUED);
-        self.enqueue(state, TrashEntry { id: id.to_owned(), directory: destination, address, id_in_use: false, retries: 0 });
+        let state = self
+            .trash
+            .wait_while(|state| state.current.is_some() && state.queue.len() >= MAX_QUEUED);
+        self.enqueue(
+            state,
+            TrashEntry {
+                id: id.to_owned(),
+                directory: destination,
+                address,
+                id_in_use: false,
+                retries: 0,
+            },
+        );
         Ok(())
     }
 
@@ -106,7 +127,8 @@ impl Shared {
     fn schedule_retry(self: &Arc<Self>, mut entry: TrashEntry) {
         // If the record is gone, the address was released and may belong to another Pod.
         entry.address = entry.address.filter(|_| entry.directory.join(records::SANDBOX).exists());
-        let (shared, directory, delay) = (Arc::downgrade(self), entry.directory.clone(), RETRY_DELAY * (1 << entry.retries));
+        let (shared, directory, delay) =
+            (Arc::downgrade(self), entry.directory.clone(), RETRY_DELAY * (1 << entry.retries));
         entry.retries += 1;
         self.trash.state().deferred.push(entry);
         let due = tokio::time::Instant::now() + delay;
@@ -114,7 +136,9 @@ impl Shared {
             tokio::time::sleep_until(due).await;
             let Some(shared) = shared.upgrade() else { return };
             let mut state = shared.trash.state();
-            if let Some(index) = state.deferred.iter().position(|entry| entry.directory == directory) {
+            if let Some(index) =
+                state.deferred.iter().position(|entry| entry.directory == directory)
+            {
                 let entry = state.deferred.swap_remove(index);
                 shared.enqueue(state, entry);
             }
@@ -135,18 +159,29 @@ impl Shared {
             self.trash.cleared.notify_all();
             let Some(entry) = next else {
                 if let Err(error) = tmpfs::close_empty(&self.directories, &self.intents) {
-                    tracing::warn!(%error, "failed to unmount the state tmpfs; it remains until the next start");
+                    tracing::warn!(
+                        %error,
+                        "failed to unmount the state tmpfs; it remains until the next start"
+                    );
                 }
                 return;
             };
             match clean_up(self.host(), &entry) {
                 Ok(()) => {}
                 Err(error) if entry.retries < MAX_RETRIES && entry.directory.exists() => {
-                    tracing::warn!(sandbox = entry.id, %error, "failed to clean up a removed sandbox; will retry");
+                    tracing::warn!(
+                        sandbox = entry.id,
+                        %error,
+                        "failed to clean up a removed sandbox; will retry"
+                    );
                     self.schedule_retry(entry);
                 }
                 Err(error) => {
-                    tracing::warn!(sandbox = entry.id, %error, "failed to clean up a removed sandbox; will retry at the next start")
+                    tracing::warn!(
+                        sandbox = entry.id,
+                        %error,
+                        "failed to clean up a removed sandbox; will retry at the next start"
+                    )
                 }
             }
         }
@@ -169,8 +204,15 @@ pub fn recover(host: HostContext<'_>, is_live: impl Fn(&str) -> bool) -> Result<
         let id = name.rsplit_once('.').map_or(name.as_str(), |(id, _)| id).to_owned();
         let id_in_use = is_live(&id);
         // This process never reserved the address, so there is none to release.
-        if let Err(error) = clean_up(host, &TrashEntry { id, directory: trash.join(&name), address: None, id_in_use, retries: 0 }) {
-            tracing::warn!(name, %error, "failed to clean up a removed sandbox; will retry at the next start");
+        if let Err(error) = clean_up(
+            host,
+            &TrashEntry { id, directory: trash.join(&name), address: None, id_in_use, retries: 0 },
+        ) {
+            tracing::warn!(
+                name,
+                %error,
+                "failed to clean up a removed sandbox; will retry at the next start"
+            );
         }
     }
     Ok(())
@@ -204,6 +246,8 @@ fn rename_into_trash(trash: &Path, id: &str, directory: &Path) -> Result<PathBuf
             number += 1;
             continue;
         }
-        return fs::rename(directory, &destination).map(|()| destination).context(|| format!("move {} to the trash", directory.display()));
+        return fs::rename(directory, &destination)
+            .map(|()| destination)
+            .context(|| format!("move {} to the trash", directory.display()));
     }
 }

@@ -31,7 +31,9 @@ impl LivenessGuard {
         let path = directory.join(LIVENESS_FIFO);
         match mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR) {
             // Two shims may race. The one that loses the claim exits.
-            Ok(()) | Err(Errno::EEXIST) => OpenOptions::new().read(true).write(true).open(path).map(LivenessGuard),
+            Ok(()) | Err(Errno::EEXIST) => {
+                OpenOptions::new().read(true).write(true).open(path).map(LivenessGuard)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -57,13 +59,19 @@ pub enum ShimStatus {
 ///
 /// Fails if it exists but cannot be read.
 pub fn check(directory: &Path) -> io::Result<ShimStatus> {
-    let mut pipe = match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(directory.join(LIVENESS_FIFO)) {
+    let mut pipe = match OpenOptions::new()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(directory.join(LIVENESS_FIFO))
+    {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ShimStatus::Unknown),
         opened => opened?,
     };
     match pipe.read(&mut [0]) {
         Ok(_) => Ok(ShimStatus::Detached),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ShimStatus::Attached(pipe.into())),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Ok(ShimStatus::Attached(pipe.into()))
+        }
         Err(error) => Err(error),
     }
 }

@@ -77,12 +77,14 @@ impl IdleShims {
         self.state().drained = false;
         let request = [directory.as_os_str().as_bytes(), &[0]].concat();
         // Skip shims that have died.
-        std::iter::from_fn(|| self.state().idle.pop()).find_map(|(_, mut shim)| shim.write_all(&request).ok().map(|()| shim))
+        std::iter::from_fn(|| self.state().idle.pop())
+            .find_map(|(_, mut shim)| shim.write_all(&request).ok().map(|()| shim))
     }
 
     /// Shuts down all idle shims and blocks until they exit.
     pub fn drain(&self) {
-        let shims = std::mem::replace(&mut *self.state(), State { idle: Vec::new(), drained: true }).idle;
+        let shims =
+            std::mem::replace(&mut *self.state(), State { idle: Vec::new(), drained: true }).idle;
         for (_, shim) in &shims {
             let _ = shim.shutdown(Shutdown::Write);
         }

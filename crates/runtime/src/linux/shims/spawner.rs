@@ -14,7 +14,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
-use nix::sys::socket::{AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair};
+use nix::sys::socket::{
+    AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair,
+};
 
 use super::pool::IdleShims;
 use crate::{
@@ -88,7 +90,10 @@ impl Spawner {
             return Ok(shim);
         }
         let (agent_end, shim_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
-        self.send_request(&[&[CONTAINER], container.directory.as_os_str().as_bytes()].concat(), &shim_end.into())?;
+        self.send_request(
+            &[&[CONTAINER], container.directory.as_os_str().as_bytes()].concat(),
+            &shim_end.into(),
+        )?;
         Ok(agent_end)
     }
 
@@ -104,8 +109,12 @@ impl Spawner {
     ///
     /// Fails if the request cannot be sent to the spawner.
     pub fn start_pause(&self, directory: &Path, cgroup: &str) -> Result<OwnedFd, Error> {
-        let (reports, report) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "create a pipe".into())?;
-        self.send_request(&[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(), &report)?;
+        let (reports, report) =
+            nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "create a pipe".into())?;
+        self.send_request(
+            &[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(),
+            &report,
+        )?;
         Ok(reports)
     }
 
@@ -119,7 +128,9 @@ impl Spawner {
     }
 
     fn send_request(&self, request: &[u8], descriptor: &OwnedFd) -> Result<(), Error> {
-        let step = || format!("start a shim through {} (see {})", self.program.display(), self.log.display());
+        let step = || {
+            format!("start a shim through {} (see {})", self.program.display(), self.log.display())
+        };
         let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
         let mut last_error = None;
         for _ in 0..MAX_ATTEMPTS {
@@ -140,8 +151,14 @@ impl Spawner {
 
     fn spawn(&self) -> Result<SpawnerProcess, Error> {
         let step = || format!("start the spawner {}", self.program.display());
-        let (socket, spawner_end) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC).context(step)?;
-        let log = OpenOptions::new().create(true).append(true).open(&self.log).context(|| format!("open {}", self.log.display()))?;
+        let (socket, spawner_end) =
+            socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
+                .context(step)?;
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log)
+            .context(|| format!("open {}", self.log.display()))?;
         let child = Command::new(&self.program)
             .args(&self.arguments)
             .arg("spawner")
@@ -184,7 +201,13 @@ fn send(socket: &OwnedFd, request: &[u8], report: &OwnedFd) -> io::Result<()> {
     let descriptors = [report.as_fd().as_raw_fd()];
     let control = [ControlMessage::ScmRights(&descriptors)];
     loop {
-        match sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(request)], &control, MsgFlags::MSG_NOSIGNAL, None) {
+        match sendmsg::<()>(
+            socket.as_raw_fd(),
+            &[IoSlice::new(request)],
+            &control,
+            MsgFlags::MSG_NOSIGNAL,
+            None,
+        ) {
             Err(nix::errno::Errno::EINTR) => continue,
             result => return result.map(|_| ()).map_err(io::Error::from),
         }

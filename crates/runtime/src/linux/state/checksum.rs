@@ -37,8 +37,14 @@ mod tests {
             let files = [file(&lines[0]), file(&lines[1])];
             assert_eq!(verify(&files[1]), Some(&lines[1][..]));
             for written_sectors in 0..1 << SECTORS {
-                let torn = Vec::from_iter((0..SECTORS * SECTOR_BYTES).map(|offset| files[written_sectors >> (offset / SECTOR_BYTES) & 1][offset]));
-                assert!(verify(&torn).is_none_or(|read| lines.iter().any(|line| line == read)), "{old_bytes}, {new_bytes}: {written_sectors:08b}");
+                let torn =
+                    Vec::from_iter((0..SECTORS * SECTOR_BYTES).map(|offset| {
+                        files[written_sectors >> (offset / SECTOR_BYTES) & 1][offset]
+                    }));
+                assert!(
+                    verify(&torn).is_none_or(|read| lines.iter().any(|line| line == read)),
+                    "{old_bytes}, {new_bytes}: {written_sectors:08b}"
+                );
             }
         }
     }

@@ -188,7 +188,11 @@ impl Directories {
 /// Fails if it is empty or too long, starts with a dot, or has characters outside `[A-Za-z0-9._-]`.
 pub fn validate_id(id: &str) -> Result<&str, Error> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if !id.is_empty() && id.len() <= MAX_ID_BYTES && !id.starts_with('.') && id.bytes().all(is_allowed) {
+    if !id.is_empty()
+        && id.len() <= MAX_ID_BYTES
+        && !id.starts_with('.')
+        && id.bytes().all(is_allowed)
+    {
         Ok(id)
     } else {
         Err(Error::Failed(format!("ID {id:?} is not a valid path component")))
@@ -197,7 +201,9 @@ pub fn validate_id(id: &str) -> Result<&str, Error> {
 
 /// FNV-1a, 64 bits: names need a stable hash, not a strong one.
 fn fnv(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 #[cfg(test)]
@@ -221,14 +227,20 @@ mod tests {
         let b = Directories::new("/tmp/other".into());
         assert_ne!(a.hash(), b.hash());
         assert_ne!(a.bridge(), b.bridge());
-        assert!(!a.cgroup_shared().starts_with(&format!("{}/", a.cgroup_root())), "earlier versions kill unknown child cgroups");
+        assert!(
+            !a.cgroup_shared().starts_with(&format!("{}/", a.cgroup_root())),
+            "earlier versions kill unknown child cgroups"
+        );
         let (first, second) = (a.namespace_veth(0xf000_0000), a.namespace_veth(0xf0ff_ffff));
         assert_ne!(first, second);
         for veth in [a.veth(std::net::Ipv4Addr::new(10, 1, 2, 254)), first, second] {
             assert!(veth.len() <= 15 && a.bridge().len() <= 15, "{veth}");
             assert!(a.is_veth(&veth) && !b.is_veth(&veth) && !a.is_veth(&a.bridge()));
         }
-        assert_eq!(a.container("s", "c").unwrap(), Path::new("/var/lib/piecework/runtime/live/sandboxes/s/containers/c"));
+        assert_eq!(
+            a.container("s", "c").unwrap(),
+            Path::new("/var/lib/piecework/runtime/live/sandboxes/s/containers/c")
+        );
         assert!(a.container("../s", "c").is_err());
     }
 }

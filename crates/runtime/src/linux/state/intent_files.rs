@@ -72,10 +72,15 @@ impl IntentFiles {
         let (mut lost, mut files) = (Vec::new(), self.files());
         for name in list_names(&self.directory)? {
             let path = self.directory.join(&name);
-            match fs::read(&path).and_then(|content| parse_intent(&name, &content)).context(|| format!("read {}", path.display()))? {
+            match fs::read(&path)
+                .and_then(|content| parse_intent(&name, &content))
+                .context(|| format!("read {}", path.display()))?
+            {
                 // Removal is not synced, so a reused ID can appear twice after a host crash.
                 Some(intent) if !files.used.contains_key(&intent.spec.id) => {
-                    files.used.insert(intent.spec.id.clone(), IntentFile { path, synced_bytes: None });
+                    files
+                        .used
+                        .insert(intent.spec.id.clone(), IntentFile { path, synced_bytes: None });
                     lost.extend((intent.boot != process::boot_id()).then_some(intent));
                 }
                 _ => fs::remove_file(&path).context(|| format!("delete {}", path.display()))?,
@@ -91,12 +96,16 @@ impl IntentFiles {
     /// Fails if the file cannot be created, written or synced.
     pub fn make_durable(&self, intent: &Intent) -> Result<(), Error> {
         let step = || format!("write to {}", self.directory.display());
-        let content = checksum::wrap(serde_json::to_vec(intent).map_err(io::Error::other).context(step)?);
+        let content =
+            checksum::wrap(serde_json::to_vec(intent).map_err(io::Error::other).context(step)?);
         let existing = {
             let mut files = self.files();
             files.used.remove(&intent.spec.id).or_else(|| files.pool.pop())
         };
-        let mut file = existing.filter(|file| file.path.exists()).map_or_else(|| self.create(), Ok).context(step)?;
+        let mut file = existing
+            .filter(|file| file.path.exists())
+            .map_or_else(|| self.create(), Ok)
+            .context(step)?;
         let result = file.write_durably(content);
         // Track the file even on error, since it may be partly written.
         self.files().used.insert(intent.spec.id.clone(), file);
@@ -125,7 +134,9 @@ impl IntentFiles {
     /// Fails if the file can be neither blanked nor deleted.
     pub fn remove(&self, id: &str) -> Result<(), Error> {
         let Some(file) = self.files().used.remove(id) else { return Ok(()) };
-        let pooled_bytes = file.synced_bytes.filter(|bytes| *bytes <= MAX_POOLED_BYTES && self.files().pool.len() < MAX_POOLED_FILES);
+        let pooled_bytes = file.synced_bytes.filter(|bytes| {
+            *bytes <= MAX_POOLED_BYTES && self.files().pool.len() < MAX_POOLED_FILES
+        });
         if pooled_bytes.is_some_and(|bytes| file.overwrite(Vec::new(), bytes).is_ok()) {
             self.files().pool.push(file);
             return Ok(());
@@ -178,5 +189,7 @@ fn parse_intent(name: &str, content: &[u8]) -> io::Result<Option<Intent>> {
         return Ok(Some(serde_json::from_slice(text)?));
     }
     // Earlier versions wrote no checksum, and named the file after the container.
-    Ok(serde_json::from_slice::<Intent>(content).ok().filter(|intent| name.strip_suffix(".json") == Some(&intent.spec.id)))
+    Ok(serde_json::from_slice::<Intent>(content)
+        .ok()
+        .filter(|intent| name.strip_suffix(".json") == Some(&intent.spec.id)))
 }

@@ -12,7 +12,9 @@ pub fn list(directories: &Directories) -> Vec<String> {
     let root = directories.root().display().to_string();
     let mut found = Vec::new();
     let mounts = crate::mounts::read_mountinfo().unwrap_or_default();
-    found.extend(mounts.lines().filter(|line| line.contains(&root)).map(|line| format!("mount {line}")));
+    found.extend(
+        mounts.lines().filter(|line| line.contains(&root)).map(|line| format!("mount {line}")),
+    );
     // Cgroup v1 has a hierarchy per controller, while v2 is mounted at the top.
     let hierarchies = entries(CGROUPS).map(|entry| entry.path()).chain([PathBuf::from(CGROUPS)]);
     for hierarchy in hierarchies {
@@ -26,12 +28,18 @@ pub fn list(directories: &Directories) -> Vec<String> {
     let bridge = directories.bridge();
     // Avoid `/sys/class/net`, which briefly keeps listing deleted interfaces.
     let devices = fs::read_to_string("/proc/net/dev").unwrap_or_default();
-    let interfaces = devices.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim());
-    found.extend(interfaces.filter(|name| *name == bridge || directories.is_veth(name)).map(|name| format!("interface {name}")));
+    let interfaces =
+        devices.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim());
+    found.extend(
+        interfaces
+            .filter(|name| *name == bridge || directories.is_veth(name))
+            .map(|name| format!("interface {name}")),
+    );
     for process in entries("/proc") {
         // Shims are identified by their stderr, the spawner's log. Container processes have no such
         // marker.
-        let log = fs::read_link(process.path().join("fd/2")).is_ok_and(|log| log.starts_with(directories.root()));
+        let log = fs::read_link(process.path().join("fd/2"))
+            .is_ok_and(|log| log.starts_with(directories.root()));
         let arguments = fs::read(process.path().join("cmdline")).unwrap_or_default();
         if log || String::from_utf8_lossy(&arguments).contains(&root) {
             let arguments = String::from_utf8_lossy(&arguments).replace('\0', " ");

@@ -91,7 +91,10 @@ impl Intent {
 impl Intent {
     /// Returns the container's cgroup for a v1 controller.
     pub fn cgroup_for(&self, layout: &Layout, controller: &str) -> &str {
-        self.shared_cgroup.as_deref().filter(|_| layout.is_shared(controller)).unwrap_or(&self.cgroup)
+        self.shared_cgroup
+            .as_deref()
+            .filter(|_| layout.is_shared(controller))
+            .unwrap_or(&self.cgroup)
     }
 
     /// Returns the Pod's `/etc` files.
@@ -160,7 +163,10 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
         Ok(bytes) => match serde_json::from_slice(&bytes) {
             Ok(record) => Ok(Some(record)),
             Err(error) if error.is_eof() || bytes.contains(&0) => Ok(None),
-            Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()))),
+            Err(error) => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{}: {error}", path.display()),
+            )),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -185,7 +191,8 @@ pub fn write<T: Serialize>(path: &Path, value: &T, durable: bool) -> io::Result<
 pub fn claim<T: Serialize>(path: &Path, value: &T) -> io::Result<bool> {
     let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     // `tempfile_in` and writes to a `NamedTempFile` wrap errors, which would hide `raw_os_error`.
-    let (mut file, temporary) = tempfile::Builder::new().make_in(directory, |path| File::create_new(path))?.into_parts();
+    let (mut file, temporary) =
+        tempfile::Builder::new().make_in(directory, |path| File::create_new(path))?.into_parts();
     file.write_all(&serde_json::to_vec(value).map_err(io::Error::other)?)?;
     match temporary.persist_noclobber(path).map_err(io::Error::from) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
@@ -218,7 +225,11 @@ mod tests {
         let late = Claim::Shim(ProcessIdentity { pid: 7, start_time: 1, boot: "b".into() });
         assert!(!claim(&path, &late).unwrap());
         assert_eq!(read::<Claim>(&path).unwrap(), Some(Claim::Abandoned));
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file should remain");
+        assert_eq!(
+            fs::read_dir(directory.path()).unwrap().count(),
+            1,
+            "no temporary file should remain"
+        );
     }
 
     #[test]
@@ -226,9 +237,15 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(RUNNING);
         assert_eq!(read::<Running>(&path).unwrap(), None);
-        for (content, broken) in
-            [("", false), ("\0\0", false), ("{", false), ("{\"init\": {\"pid\": 1", false), ("{]", true), ("[]", true), ("{}", true)]
-        {
+        for (content, broken) in [
+            ("", false),
+            ("\0\0", false),
+            ("{", false),
+            ("{\"init\": {\"pid\": 1", false),
+            ("{]", true),
+            ("[]", true),
+            ("{}", true),
+        ] {
             fs::write(&path, content).unwrap();
             assert_eq!(read::<Running>(&path).is_err(), broken, "{content}");
         }

@@ -56,32 +56,49 @@ pub fn recover(
     }
     for directory in layout.directories(&directories.cgroup_root()) {
         for child in hierarchy::children(&directory) {
-            let name = child.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+            let name = child
+                .file_name()
+                .map(|name| name.to_string_lossy().into_owned())
+                .unwrap_or_default();
             // Processes in the shared cgroup are also in their sandbox's.
             if !live.contains(&name) && name != LEGACY_SHARED_CGROUP {
                 let path = directories.cgroup_sandbox(&name);
                 tracing::info!(cgroup = path, "removing a cgroup leaked by an earlier crash");
-                if let Err(error) = hierarchy::kill(layout, &path).and_then(|()| hierarchy::remove(layout, &path)) {
-                    tracing::warn!(cgroup = path, %error, "failed to remove a cgroup; will retry at the next start");
+                if let Err(error) =
+                    hierarchy::kill(layout, &path).and_then(|()| hierarchy::remove(layout, &path))
+                {
+                    tracing::warn!(
+                        cgroup = path,
+                        %error,
+                        "failed to remove a cgroup; will retry at the next start"
+                    );
                 }
             }
         }
     }
     let network = Network::new(directories.clone(), addresses)?;
-    let host = HostContext { directories, intents, layout, network: &network, spawner, cni: None, roots };
+    let host =
+        HostContext { directories, intents, layout, network: &network, spawner, cni: None, roots };
     for id in unfinished {
         // Creation or removal was interrupted.
         tracing::info!(sandbox = id, "removing an unfinished sandbox");
         let directory = directories.sandboxes().join(&id);
-        if let Err(error) = containers::terminate_all(host, &directory, true).and_then(|_| sandbox::tear_down(host, &id, &directory, None))
+        if let Err(error) = containers::terminate_all(host, &directory, true)
+            .and_then(|_| sandbox::tear_down(host, &id, &directory, None))
         {
-            tracing::warn!(sandbox = id, %error, "failed to remove an unfinished sandbox; will retry at the next start");
+            tracing::warn!(
+                sandbox = id,
+                %error,
+                "failed to remove an unfinished sandbox; will retry at the next start"
+            );
         }
     }
     trash::recover(host, |id| live.contains(id))?;
     cni::recover(directories, |id| live.contains(id))?;
     tmpfs::sweep_roots(directories)?;
-    network.remove_leaked_veths(live.iter().filter_map(|id| PinnedNamespaces::all(&directories.sandboxes().join(id)).network_inode()))?;
+    network.remove_leaked_veths(live.iter().filter_map(|id| {
+        PinnedNamespaces::all(&directories.sandboxes().join(id)).network_inode()
+    }))?;
     Ok(network)
 }
 
@@ -102,7 +119,11 @@ pub fn close_empty(host: HostContext<'_>) -> Result<(), Error> {
 /// # Errors
 ///
 /// Fails if one of them cannot be removed.
-pub fn remove_common(directories: &Directories, layout: &Layout, network: &Network) -> Result<(), Error> {
+pub fn remove_common(
+    directories: &Directories,
+    layout: &Layout,
+    network: &Network,
+) -> Result<(), Error> {
     network.remove()?;
     for cgroup in [directories.cgroup_root(), directories.cgroup_shared()] {
         hierarchy::remove(layout, &cgroup)?;

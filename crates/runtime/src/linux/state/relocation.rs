@@ -22,14 +22,16 @@ const RECORD: &str = "path.json";
 /// Fails if the root was moved while it had Pods, or the record is inaccessible.
 pub fn check(directories: &Directories, layout: &Layout) -> Result<(), Error> {
     let (root, record) = (directories.root(), directories.root().join(RECORD));
-    let previous: Option<PathBuf> = records::read(&record).context(|| format!("read {}", record.display()))?;
+    let previous: Option<PathBuf> =
+        records::read(&record).context(|| format!("read {}", record.display()))?;
     if previous.as_deref() == Some(root) {
         return Ok(());
     }
     if let Some(previous) = previous {
         if !list_names(&directories.sandboxes())?.is_empty() {
             return Err(Error::Failed(format!(
-                "{} was {} when its Pods started, and they may still be running: move it back and delete them before moving it (if it is a copy, remove {})",
+                "{} was {} when its Pods started, and they may still be running: move it back and \
+                 delete them before moving it (if it is a copy, remove {})",
                 root.display(),
                 previous.display(),
                 directories.live().display()
@@ -40,9 +42,15 @@ pub fn check(directories: &Directories, layout: &Layout) -> Result<(), Error> {
         if !is_copy {
             // A killed server may have left a bridge with the same subnet.
             let old = Directories::new(previous);
-            let removed = Network::new(old.clone(), BTreeSet::new()).and_then(|network| recovery::remove_common(&old, layout, &network));
+            let removed = Network::new(old.clone(), BTreeSet::new())
+                .and_then(|network| recovery::remove_common(&old, layout, &network));
             if let Err(error) = removed {
-                tracing::warn!(%error, "failed to remove the host resources of {} from its previous location {}", root.display(), old.root().display());
+                tracing::warn!(
+                    %error,
+                    "failed to remove the host resources of {} from its previous location {}",
+                    root.display(),
+                    old.root().display()
+                );
             }
         }
     }
@@ -58,16 +66,28 @@ mod tests {
     fn rejects_moved_root_with_pods() {
         let base = tempfile::tempdir().unwrap();
         let base = fs::canonicalize(base.path()).unwrap();
-        let (original, moved) = (Directories::new(base.join("here")), Directories::new(base.join("there")));
-        let run_check = |directories: &Directories| check(directories, &Layout::Absent).map_err(|error| error.to_string());
-        let recorded = |directories: &Directories| records::read::<PathBuf>(&directories.root().join(RECORD)).unwrap().unwrap();
+        let (original, moved) =
+            (Directories::new(base.join("here")), Directories::new(base.join("there")));
+        let run_check = |directories: &Directories| {
+            check(directories, &Layout::Absent).map_err(|error| error.to_string())
+        };
+        let recorded = |directories: &Directories| {
+            records::read::<PathBuf>(&directories.root().join(RECORD)).unwrap().unwrap()
+        };
         fs::create_dir_all(original.sandbox("p").unwrap()).unwrap();
         // A root from an earlier version has no record.
         run_check(&original).unwrap();
         run_check(&original).unwrap();
         fs::rename(original.root(), moved.root()).unwrap();
         let error = run_check(&moved).unwrap_err();
-        assert!(error.starts_with(&format!("{} was {} when", moved.root().display(), original.root().display())), "{error}");
+        assert!(
+            error.starts_with(&format!(
+                "{} was {} when",
+                moved.root().display(),
+                original.root().display()
+            )),
+            "{error}"
+        );
         fs::rename(moved.root(), original.root()).unwrap();
         run_check(&original).unwrap();
         fs::remove_dir(original.sandbox("p").unwrap()).unwrap();

@@ -71,7 +71,12 @@ pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(
     let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let live = directories.live();
     let step = || format!("unmount {}", live.display());
-    let used = || Ok::<_, Error>(!list_names(&directories.sandboxes())?.is_empty() || !list_names(&directories.trash())?.is_empty());
+    let used = || {
+        Ok::<_, Error>(
+            !list_names(&directories.sandboxes())?.is_empty()
+                || !list_names(&directories.trash())?.is_empty(),
+        )
+    };
     if !live.exists() || !is_mounted(&live).context(step)? || used()? {
         return Ok(());
     }
@@ -120,7 +125,11 @@ fn restore(directories: &Directories, intent: &Intent) -> Result<(), Error> {
 /// # Errors
 ///
 /// Fails if a record cannot be read or deleted.
-pub fn remove_containers(files: &IntentFiles, sandbox: &Path, release_rootfs: impl Fn(&Path, bool)) -> Result<(), Error> {
+pub fn remove_containers(
+    files: &IntentFiles,
+    sandbox: &Path,
+    release_rootfs: impl Fn(&Path, bool),
+) -> Result<(), Error> {
     let containers = sandbox.join(CONTAINERS);
     let ids = list_names(&containers)?;
     let mut intents: Vec<Intent> = Vec::new();
@@ -129,7 +138,10 @@ pub fn remove_containers(files: &IntentFiles, sandbox: &Path, release_rootfs: im
         intents.extend(records::read(&record).context(|| format!("read {}", record.display()))?);
     }
     // If an earlier attempt already removed a record, that container's isolation is unknown.
-    let isolated = intents.len() == ids.len() && intents.iter().all(|intent| rootfs_pool::is_isolated(&intent.sandbox.spec, &intent.spec));
+    let isolated = intents.len() == ids.len()
+        && intents
+            .iter()
+            .all(|intent| rootfs_pool::is_isolated(&intent.sandbox.spec, &intent.spec));
     for id in &ids {
         remove_records(files, &containers.join(id), id)?;
     }
@@ -149,7 +161,9 @@ pub fn remove_records(files: &IntentFiles, container: &Path, id: &str) -> Result
     // moved on to another container.
     for record in [records::CONTAINER, records::SHIM].map(|name| container.join(name)) {
         match fs::remove_file(&record) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).context(|| format!("delete {}", record.display())),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(error).context(|| format!("delete {}", record.display()));
+            }
             _ => {}
         }
     }
@@ -172,12 +186,14 @@ pub fn sweep_roots(directories: &Directories) -> Result<(), Error> {
                     continue;
                 }
                 let record = container.join(records::CONTAINER);
-                let intent: Option<Intent> = records::read(&record).context(|| format!("read {}", record.display()))?;
+                let intent: Option<Intent> =
+                    records::read(&record).context(|| format!("read {}", record.display()))?;
                 in_use.extend(intent.map(|intent| intent.root));
             }
         }
     }
-    let all = list_names(&directories.roots())?.into_iter().map(|name| directories.roots().join(name));
+    let all =
+        list_names(&directories.roots())?.into_iter().map(|name| directories.roots().join(name));
     all.filter(|root| !in_use.contains(root)).for_each(|root| rootfs_pool::discard(&root));
     Ok(())
 }

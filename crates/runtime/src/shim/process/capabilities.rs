@@ -97,10 +97,12 @@ pub struct Capabilities {
 pub fn resolve(security: &Security, restricts_devices: bool) -> Result<Capabilities, Error> {
     let mut names = requested(security);
     if !restricts_devices && !security.privileged && names.contains("MKNOD") {
-        let is_mknod = |name: &String| ["MKNOD", "CAP_MKNOD"].contains(&name.to_uppercase().as_str());
+        let is_mknod =
+            |name: &String| ["MKNOD", "CAP_MKNOD"].contains(&name.to_uppercase().as_str());
         if security.add_capabilities.iter().any(is_mknod) {
             return Err(Error::Failed(
-                "capability MKNOD cannot be granted on this host: restricting device access requires the v1 devices controller or BPF on cgroup v2"
+                "capability MKNOD cannot be granted on this host: restricting device access \
+                 requires the v1 devices controller or BPF on cgroup v2"
                     .into(),
             ));
         }
@@ -125,7 +127,8 @@ pub fn limit_bounding_set(mask: u64) -> Result<(), String> {
         if mask & (1 << bit) != 0 {
             continue;
         }
-        match thread::remove_capability_from_bounding_set(CapabilitySet::from_bits_retain(1 << bit)) {
+        match thread::remove_capability_from_bounding_set(CapabilitySet::from_bits_retain(1 << bit))
+        {
             Ok(()) => {}
             // Past the last capability of this kernel.
             Err(Errno::INVAL) => break,
@@ -169,8 +172,8 @@ pub fn requested(security: &Security) -> BTreeSet<&'static str> {
         return ALL.iter().copied().collect();
     }
     let normalize = |name: &String| name.to_uppercase().trim_start_matches("CAP_").to_owned();
-    let [mut add, drop] =
-        [&security.add_capabilities, &security.drop_capabilities].map(|list| list.iter().map(normalize).collect::<BTreeSet<_>>());
+    let [mut add, drop] = [&security.add_capabilities, &security.drop_capabilities]
+        .map(|list| list.iter().map(normalize).collect::<BTreeSet<_>>());
     let mut set: BTreeSet<&'static str> = match (add.remove("ALL"), drop.contains("ALL")) {
         (_, true) => BTreeSet::new(),
         (true, false) => ALL.iter().copied().collect(),
@@ -205,7 +208,11 @@ mod tests {
             ("NET_RAW KILL", "ALL NET_RAW", 1 << 5),
         ];
         for (add, drop, expected) in rows {
-            let security = Security { add_capabilities: split(add), drop_capabilities: split(drop), ..Security::default() };
+            let security = Security {
+                add_capabilities: split(add),
+                drop_capabilities: split(drop),
+                ..Security::default()
+            };
             assert_eq!(mask(&requested(&security)), expected, "+{add} -{drop}");
         }
     }

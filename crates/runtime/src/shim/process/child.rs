@@ -45,15 +45,23 @@ impl Child {
     ///
     /// Fails if the caller has other threads, `flags` has anything but new mount and PID
     /// namespaces, the clone fails, or `work` returns.
-    pub fn start(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: impl Fn(BorrowedFd<'_>) -> String) -> Result<Self, Error> {
+    pub fn start(
+        flags: u64,
+        cgroup: Option<BorrowedFd<'_>>,
+        work: impl Fn(BorrowedFd<'_>) -> String,
+    ) -> Result<Self, Error> {
         let (report, report_end) = Report::pair().context(|| "create the report socket".into())?;
         let report_end = File::from(report_end);
         let in_child = || {
             let reason = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
-            command::report(&report_end, &reason.unwrap_or_else(|_| "the shim's child panicked".into()));
+            command::report(
+                &report_end,
+                &reason.unwrap_or_else(|_| "the shim's child panicked".into()),
+            );
             START_FAILURE_EXIT_CODE
         };
-        let (pid, pidfd) = sys::process::clone(flags, cgroup, &in_child).context(|| "clone the container process".into())?;
+        let (pid, pidfd) = sys::process::clone(flags, cgroup, &in_child)
+            .context(|| "clone the container process".into())?;
         let mut child = Child { pid, pidfd, listener: None };
         drop(report_end);
         child.listener = report.wait().inspect_err(|_| child.kill())?;
@@ -62,7 +70,8 @@ impl Child {
 
     /// Handles the `events` that poll(2) reported for the listener.
     pub fn serve_listener(&mut self, events: PollFlags) {
-        self.listener = self.listener.take().and_then(|listener| listener.handle(events, Some(self.pid)));
+        self.listener =
+            self.listener.take().and_then(|listener| listener.handle(events, Some(self.pid)));
     }
 
     /// Kills and reaps a child whose start failed.
@@ -81,7 +90,8 @@ impl Child {
 /// Fails if `pid` is not a child of this process.
 pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>)> {
     let pid = Pid::from_raw(pid).ok_or(Errno::CHILD)?;
-    let (_, status) = retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?.ok_or(Errno::CHILD)?;
+    let (_, status) =
+        retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?.ok_or(Errno::CHILD)?;
     let signal = status.terminating_signal();
     Ok((signal.map_or(libc::WEXITSTATUS(status.as_raw()), |signal| 128 + signal), signal))
 }

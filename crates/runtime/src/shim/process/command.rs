@@ -42,12 +42,16 @@ impl Report {
         let mut text = [0; MAX_REPORT_BYTES];
         let mut listener = None;
         loop {
-            let (count, mut descriptors) =
-                control::receive(&self.0, &mut text).map_err(|error| Error::Failed(format!("read the start report: {error}")))?;
+            let (count, mut descriptors) = control::receive(&self.0, &mut text)
+                .map_err(|error| Error::Failed(format!("read the start report: {error}")))?;
             match descriptors.pop() {
                 Some(descriptor) => listener = Some(Listener(descriptor)),
                 None if count == 0 => return Ok(listener),
-                None => return Err(Error::Failed(String::from_utf8_lossy(&text[..count]).into_owned())),
+                None => {
+                    return Err(Error::Failed(
+                        String::from_utf8_lossy(&text[..count]).into_owned(),
+                    ));
+                }
             }
         }
     }
@@ -68,13 +72,15 @@ pub fn find(program: &str, path: &str) -> Result<PathBuf, String> {
         return Err("exec: no command: neither the Pod nor the image names a program".into());
     }
     if program.contains('/') {
-        return check_executable(Path::new(program)).map(|()| PathBuf::from(program)).map_err(|error| {
-            if error.kind() == io::ErrorKind::NotFound {
-                format!("exec: {program:?}: stat {program}: no such file or directory")
-            } else {
-                format!("exec: {program:?}: {}", errno_message(&error))
-            }
-        });
+        return check_executable(Path::new(program)).map(|()| PathBuf::from(program)).map_err(
+            |error| {
+                if error.kind() == io::ErrorKind::NotFound {
+                    format!("exec: {program:?}: stat {program}: no such file or directory")
+                } else {
+                    format!("exec: {program:?}: {}", errno_message(&error))
+                }
+            },
+        );
     }
     let mut denied = None;
     for directory in path.split(':') {
@@ -96,7 +102,12 @@ fn check_executable(path: &Path) -> io::Result<()> {
     if path.metadata()?.is_dir() {
         return Err(io::Error::from_raw_os_error(libc::EACCES));
     }
-    Ok(nix::unistd::faccessat(None, path, nix::unistd::AccessFlags::X_OK, nix::fcntl::AtFlags::AT_EACCESS)?)
+    Ok(nix::unistd::faccessat(
+        None,
+        path,
+        nix::unistd::AccessFlags::X_OK,
+        nix::fcntl::AtFlags::AT_EACCESS,
+    )?)
 }
 
 /// Formats an OS error in lower case, without the `(os error N)` suffix.
@@ -130,11 +141,18 @@ mod tests {
             ("no", Err("exec: \"no\": permission denied".to_owned())),
             ("dir", Err("exec: \"dir\": permission denied".to_owned())),
             ("absent", Err("exec: \"absent\": executable file not found in $PATH".to_owned())),
-            (missing.as_str(), Err(format!("exec: {missing:?}: stat {missing}: no such file or directory"))),
+            (
+                missing.as_str(),
+                Err(format!("exec: {missing:?}: stat {missing}: no such file or directory")),
+            ),
             ("", Err("exec: no command: neither the Pod nor the image names a program".to_owned())),
         ];
         for (program, expected) in rows {
-            assert_eq!(find(program, &path).map(|found| found.display().to_string()), expected, "{program}");
+            assert_eq!(
+                find(program, &path).map(|found| found.display().to_string()),
+                expected,
+                "{program}"
+            );
         }
     }
 }

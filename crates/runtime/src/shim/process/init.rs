@@ -70,12 +70,20 @@ pub fn clone_flags(intent: &Intent, root: &Rootfs) -> Result<u64, Error> {
     }
     let exited_error = || {
         Error::Failed(match &intent.spec.target_container {
-            Some(other) if !intent.sandbox.spec.share_processes => format!("target container {other} has exited"),
+            Some(other) if !intent.sandbox.spec.share_processes => {
+                format!("target container {other} has exited")
+            }
             _ => "the Pod's pause process has exited: the Pod must be created again".into(),
         })
     };
-    let holder = intent.processes.as_ref().ok_or_else(exited_error)?.open().context(|| "open the Pod's PID namespace".into())?;
-    setns(holder.ok_or_else(exited_error)?, CloneFlags::CLONE_NEWPID).context(|| "join the Pod's PID namespace".into())?;
+    let holder = intent
+        .processes
+        .as_ref()
+        .ok_or_else(exited_error)?
+        .open()
+        .context(|| "open the Pod's PID namespace".into())?;
+    setns(holder.ok_or_else(exited_error)?, CloneFlags::CLONE_NEWPID)
+        .context(|| "join the Pod's PID namespace".into())?;
     Ok(flags)
 }
 
@@ -89,7 +97,8 @@ impl Init<'_> {
             set_oom_score(intent.spec.resources.oom_score_adj)?;
             hierarchy::move_self(layout, |controller| Some(intent.cgroup_for(layout, controller)))?;
             for namespace in namespaces {
-                setns(namespace, CloneFlags::empty()).context(|| "join the Pod's namespaces".into())?;
+                setns(namespace, CloneFlags::empty())
+                    .context(|| "join the Pod's namespaces".into())?;
             }
             // Unshare after joining the cgroups, which become the namespace's root.
             unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".into())?;
@@ -101,7 +110,10 @@ impl Init<'_> {
             }
             Ok((streams.install()?, user))
         };
-        enter().map_or_else(|error| error.to_string(), |(streams, user)| program.execute(user, streams, report))
+        enter().map_or_else(
+            |error| error.to_string(),
+            |(streams, user)| program.execute(user, streams, report),
+        )
     }
 }
 
@@ -112,7 +124,8 @@ impl Init<'_> {
 ///
 /// Fails if `prctl` fails or the shim has already exited.
 pub fn die_with_shim(report: BorrowedFd<'_>) -> Result<(), String> {
-    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL).map_err(|error| format!("set the parent death signal: {error}"))?;
+    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)
+        .map_err(|error| format!("set the parent death signal: {error}"))?;
     // If the shim died before the `prctl`, the socket is hung up.
     let mut fds = [PollFd::new(report, PollFlags::empty())];
     match poll(&mut fds, PollTimeout::ZERO) {

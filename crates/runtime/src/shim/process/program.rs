@@ -61,19 +61,32 @@ impl Program {
     ///
     /// Fails on a NUL byte in an argument or variable, an ungrantable capability or an invalid
     /// seccomp profile.
-    pub fn new(container: &ContainerSpec, hostname: &str, restricts_devices: bool) -> Result<Self, Error> {
+    pub fn new(
+        container: &ContainerSpec,
+        hostname: &str,
+        restricts_devices: bool,
+    ) -> Result<Self, Error> {
         let capabilities = capabilities::resolve(&container.security, restricts_devices)?;
         // Do not quote the argument, which may come from a Secret.
-        let has_nul = |index: usize| Error::Failed(format!("exec: argument {index} contains a NUL byte"));
-        let arguments = container.args.iter().enumerate().map(|(index, argument)| CString::new(argument.as_str()).map_err(|_| has_nul(index)));
+        let has_nul =
+            |index: usize| Error::Failed(format!("exec: argument {index} contains a NUL byte"));
+        let arguments =
+            container.args.iter().enumerate().map(|(index, argument)| {
+                CString::new(argument.as_str()).map_err(|_| has_nul(index))
+            });
         Ok(Program {
             arguments: arguments.collect::<Result<_, _>>()?,
             environment: Environment::new(&container.env, hostname).map_err(Error::Failed)?,
-            working_directory: if container.working_dir.is_empty() { "/".to_owned() } else { container.working_dir.clone() },
+            working_directory: if container.working_dir.is_empty() {
+                "/".to_owned()
+            } else {
+                container.working_dir.clone()
+            },
             user: container.user.clone(),
             groups: container.supplemental_groups.clone(),
             merges_groups: !container.security.strict_groups,
-            no_new_privileges: !container.security.privileged && !container.security.allow_privilege_escalation,
+            no_new_privileges: !container.security.privileged
+                && !container.security.allow_privilege_escalation,
             filters: seccomp::filters(&container.security, &capabilities.names)?,
             rlimits: container.rlimits.clone(),
             capabilities,
@@ -94,7 +107,12 @@ impl Program {
     ///
     /// `streams` are chowned to the user. Without an `image_user` the user is looked up again,
     /// since a volume may define it.
-    pub fn execute(&self, image_user: Option<User>, streams: InstalledStdio, report: BorrowedFd<'_>) -> String {
+    pub fn execute(
+        &self,
+        image_user: Option<User>,
+        streams: InstalledStdio,
+        report: BorrowedFd<'_>,
+    ) -> String {
         let Err(reason) = self.try_execute(image_user, streams, report);
         reason
     }
@@ -107,34 +125,43 @@ impl Program {
     ) -> Result<std::convert::Infallible, String> {
         // SAFETY: this runs under `Child::start`, which exits without using or dropping the
         // descriptors inherited from the shim.
-        unsafe { sys::process::close_all_but(report) }.map_err(|error| format!("close descriptors: {error}"))?;
+        unsafe { sys::process::close_all_but(report) }
+            .map_err(|error| format!("close descriptors: {error}"))?;
         let user = match (image_user, self.resolve_user()) {
             // As with containerd and runc: the IDs are the image's, `HOME` can come from a volume.
-            (Some(user), Ok(visible)) if visible.uid == user.uid => User { home: visible.home, ..user },
+            (Some(user), Ok(visible)) if visible.uid == user.uid => {
+                User { home: visible.home, ..user }
+            }
             (Some(user), _) => user,
             (None, visible) => visible.map_err(|error| error.to_string())?,
         };
         rootless::check_ids(user.uid, user.gid)?;
         let home = variable("HOME", &user.home)?;
         let environment = self.environment.with_home(&home);
-        streams.chown(user.uid).map_err(|error| format!("chown stdio to the container's user: {error}"))?;
+        streams
+            .chown(user.uid)
+            .map_err(|error| format!("chown stdio to the container's user: {error}"))?;
         let entered = enter_directory(&self.working_directory);
         rlimits::apply(&self.rlimits)?;
-        sys::process::new_session_keyring().map_err(|error| format!("create a session keyring (see sysctl kernel.keys.maxkeys): {error}"))?;
+        sys::process::new_session_keyring().map_err(|error| {
+            format!("create a session keyring (see sysctl kernel.keys.maxkeys): {error}")
+        })?;
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
         self.switch_user(&user)?;
         // Retry as the user, because NFS `root_squash` may deny root.
         entered.or_else(|reason| enter_directory(&self.working_directory).map_err(|_| reason))?;
         let program = self.arguments.first().map_or("", |first| first.to_str().unwrap_or_default());
         let program = command::find(program, &self.environment.path)?;
-        let program =
-            CString::new(program.as_os_str().as_bytes()).map_err(|_| "exec: the program's name contains a NUL byte".to_owned())?;
+        let program = CString::new(program.as_os_str().as_bytes())
+            .map_err(|_| "exec: the program's name contains a NUL byte".to_owned())?;
         signals::restore_defaults();
         init::die_with_shim(report)?;
         // Undo the shim's opt-out from transparent huge pages.
         let _ = nix::sys::prctl::set_thp_disable(false);
         for filter in self.filters.iter() {
-            if let Some(listener) = seccomp::install(filter).map_err(|error| format!("apply the seccomp filter: {error}"))? {
+            if let Some(listener) = seccomp::install(filter)
+                .map_err(|error| format!("apply the seccomp filter: {error}"))?
+            {
                 // Only 32-bit programs need the listener, so losing it does not fail the start.
                 let _ = control::send_descriptors(report.as_raw_fd(), &[listener.as_raw_fd()]);
             }
@@ -149,7 +176,9 @@ impl Program {
     /// Drops to the user's privileges, keeping those needed to install seccomp filters until the
     /// exec.
     fn switch_user(&self, user: &User) -> Result<(), String> {
-        let step = |operation: &'static str| move |error: nix::errno::Errno| format!("{operation}: {error}");
+        let step = |operation: &'static str| {
+            move |error: nix::errno::Errno| format!("{operation}: {error}")
+        };
         capabilities::limit_bounding_set(self.capabilities.mask)?;
         let groups: Vec<Gid> = user.groups.iter().map(|group| Gid::from_raw(*group)).collect();
         match nix::unistd::setgroups(&groups) {
@@ -170,7 +199,11 @@ impl Program {
         let user_mask = if user.uid == 0 { self.capabilities.mask } else { 0 };
         // Without `no_new_privs`, installing a filter needs `CAP_SYS_ADMIN`. The exec drops it
         // again, leaving root the bounding set and other users nothing.
-        let seccomp_mask = if self.no_new_privileges || self.filters.is_empty() { 0 } else { capabilities::SYS_ADMIN };
+        let seccomp_mask = if self.no_new_privileges || self.filters.is_empty() {
+            0
+        } else {
+            capabilities::SYS_ADMIN
+        };
         // With `no_new_privs`, file capabilities apply only if they are already permitted. The exec
         // drops the rest.
         capabilities::set(user_mask | seccomp_mask, self.capabilities.mask)
@@ -187,13 +220,21 @@ struct Environment {
 
 impl Environment {
     fn new(env: &[(String, String)], hostname: &str) -> Result<Self, String> {
-        let find = |name: &str| env.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+        let find = |name: &str| {
+            env.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        };
         let mut defaults = vec![("PATH", command::DEFAULT_PATH), ("HOSTNAME", hostname)];
         defaults.retain(|(name, _)| find(name).is_none());
         let home_index = find("HOME").is_none().then_some(defaults.len());
-        let all = defaults.into_iter().chain(env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let all = defaults
+            .into_iter()
+            .chain(env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let variables = all.map(|(name, value)| variable(name, value)).collect::<Result<_, _>>()?;
-        Ok(Environment { variables, home_index, path: find("PATH").unwrap_or(command::DEFAULT_PATH).to_owned() })
+        Ok(Environment {
+            variables,
+            home_index,
+            path: find("PATH").unwrap_or(command::DEFAULT_PATH).to_owned(),
+        })
     }
 
     fn with_home<'a>(&'a self, home: &'a CString) -> Vec<&'a CString> {
@@ -206,7 +247,8 @@ impl Environment {
 }
 
 fn variable(name: &str, value: &str) -> Result<CString, String> {
-    CString::new(format!("{name}={value}")).map_err(|_| format!("exec: variable {name:?} contains a NUL byte"))
+    CString::new(format!("{name}={value}"))
+        .map_err(|_| format!("exec: variable {name:?} contains a NUL byte"))
 }
 
 /// Enters the working directory, creating it if needed, as other runtimes do.
@@ -221,5 +263,6 @@ fn enter_directory(path: &str) -> Result<(), String> {
         }
         result => result,
     };
-    entered.map_err(|error| format!("working directory {path:?}: {}", command::errno_message(&error)))
+    entered
+        .map_err(|error| format!("working directory {path:?}: {}", command::errno_message(&error)))
 }

@@ -11,7 +11,12 @@ const IGNORED: [c_int; 5] = [SIGHUP, SIGINT, SIGTERM, SIGPIPE, SIGCHLD];
 
 /// Ignores `IGNORED` and resets all other inherited dispositions and the signal mask.
 pub fn init_dispositions() {
-    (1..=64).for_each(|signal| set_disposition(signal, if IGNORED.contains(&signal) { Disposition::Ignore } else { Disposition::Default }));
+    (1..=64).for_each(|signal| {
+        set_disposition(
+            signal,
+            if IGNORED.contains(&signal) { Disposition::Ignore } else { Disposition::Default },
+        )
+    });
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
 }
 

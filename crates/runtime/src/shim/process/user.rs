@@ -30,13 +30,19 @@ pub struct User {
 /// # Errors
 ///
 /// Fails if the files are unreadable, a name is unknown or an ID is out of range.
-pub fn resolve(root: &Path, user: &str, supplemental: &[u32], merge_groups: bool) -> Result<User, Error> {
+pub fn resolve(
+    root: &Path,
+    user: &str,
+    supplemental: &[u32],
+    merge_groups: bool,
+) -> Result<User, Error> {
     let read = |path: &str| {
         safe_path::read_text(root, path, MAX_DATABASE_BYTES)
             .map(Option::unwrap_or_default)
             .map_err(|error| Error::Failed(format!("read {path} of the image: {error}")))
     };
-    resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental, merge_groups).map_err(Error::Failed)
+    resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental, merge_groups)
+        .map_err(Error::Failed)
 }
 
 struct PasswdEntry<'a> {
@@ -49,7 +55,12 @@ struct PasswdEntry<'a> {
 fn entries(passwd: &str) -> impl Iterator<Item = PasswdEntry<'_>> {
     passwd.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
-        Some(PasswdEntry { name: fields.first()?, uid: parse_id_field(fields.get(2)?)?, gid: parse_id_field(fields.get(3)?)?, home: fields.get(5).unwrap_or(&"") })
+        Some(PasswdEntry {
+            name: fields.first()?,
+            uid: parse_id_field(fields.get(2)?)?,
+            gid: parse_id_field(fields.get(3)?)?,
+            home: fields.get(5).unwrap_or(&""),
+        })
     })
 }
 
@@ -67,14 +78,21 @@ fn parse_numeric_id(value: &str) -> Result<Option<u32>, String> {
     }
 }
 
-fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32], merge_groups: bool) -> Result<User, String> {
+fn resolve_in(
+    passwd: &str,
+    group: &str,
+    user: &str,
+    supplemental: &[u32],
+    merge_groups: bool,
+) -> Result<User, String> {
     let (user, requested_group) = match user.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (user, None),
     };
     let user = if user.is_empty() { "0" } else { user };
     let numeric_uid = parse_numeric_id(user)?;
-    let entry = entries(passwd).find(|entry| numeric_uid.map_or(entry.name == user, |uid| entry.uid == uid));
+    let entry = entries(passwd)
+        .find(|entry| numeric_uid.map_or(entry.name == user, |uid| entry.uid == uid));
     let uid = numeric_uid
         .or(entry.as_ref().map(|entry| entry.uid))
         .ok_or_else(|| format!("unable to find user {user}: no matching entries in passwd file"))?;
@@ -85,13 +103,17 @@ fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32], merge
         })
     };
     let gid = match requested_group {
-        Some(name) => parse_numeric_id(name)?
-            .or_else(|| named_gid(name))
-            .ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))?,
+        Some(name) => parse_numeric_id(name)?.or_else(|| named_gid(name)).ok_or_else(|| {
+            format!("unable to find group {name}: no matching entries in group file")
+        })?,
         None => entry.as_ref().map_or(0, |entry| entry.gid),
     };
     // The image's memberships apply even if a primary group was specified.
-    let mut groups: Vec<u32> = entry.as_ref().filter(|_| merge_groups).map(|entry| memberships(group, entry.name).collect()).unwrap_or_default();
+    let mut groups: Vec<u32> = entry
+        .as_ref()
+        .filter(|_| merge_groups)
+        .map(|entry| memberships(group, entry.name).collect())
+        .unwrap_or_default();
     groups.extend(supplemental);
     if !groups.contains(&gid) {
         // Explicit, so that the shim's own groups are never inherited.
@@ -99,7 +121,8 @@ fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32], merge
     }
     groups.sort_unstable();
     groups.dedup();
-    let home = entry.map(|entry| entry.home).filter(|home| !home.is_empty()).unwrap_or("/").to_owned();
+    let home =
+        entry.map(|entry| entry.home).filter(|home| !home.is_empty()).unwrap_or("/").to_owned();
     Ok(User { uid, gid, groups, home })
 }
 
@@ -115,8 +138,8 @@ fn memberships<'a>(group: &'a str, user: &'a str) -> impl Iterator<Item = u32> +
 mod tests {
     use super::*;
 
-    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n12:x:77:78::/twelve:\n\
-        4242:x:0:0::/:\nghost:x:4294967295:5::/:\nbroken line\n";
+    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n\
+         12:x:77:78::/twelve:\n4242:x:0:0::/:\nghost:x:4294967295:5::/:\nbroken line\n";
     const GROUP: &str = "root:x:0:\n7:x:0:\napp:x:1001:\nwheel:x:10:root,app\naudio:x:29:app\n";
 
     #[test]
@@ -134,8 +157,16 @@ mod tests {
             ("77", &[], Ok((77, 78, &[78], "/twelve"))),
             ("app:7", &[], Ok((1000, 7, &[7, 10, 29], "/home/app"))),
             ("+0", &[], Ok((0, 0, &[0, 10], "/root"))),
-            ("4294967295", &[], Err("user or group ID 4294967295 is not in the range 0 to 2147483647")),
-            ("app:2147483648", &[], Err("user or group ID 2147483648 is not in the range 0 to 2147483647")),
+            (
+                "4294967295",
+                &[],
+                Err("user or group ID 4294967295 is not in the range 0 to 2147483647"),
+            ),
+            (
+                "app:2147483648",
+                &[],
+                Err("user or group ID 2147483648 is not in the range 0 to 2147483647"),
+            ),
             ("-1", &[], Err("user or group ID -1 is not in the range 0 to 2147483647")),
             ("ghost", &[], Err("unable to find user ghost: no matching entries in passwd file")),
             ("nobody", &[], Err("unable to find user nobody: no matching entries in passwd file")),
@@ -143,11 +174,16 @@ mod tests {
         ];
         for (user, supplemental, expected) in rows {
             let expected = match expected {
-                Ok((uid, gid, groups, home)) => Ok(User { uid: *uid, gid: *gid, groups: groups.to_vec(), home: (*home).into() }),
+                Ok((uid, gid, groups, home)) => {
+                    Ok(User { uid: *uid, gid: *gid, groups: groups.to_vec(), home: (*home).into() })
+                }
                 Err(text) => Err((*text).to_owned()),
             };
             assert_eq!(resolve_in(PASSWD, GROUP, user, supplemental, true), expected, "{user}");
         }
-        assert_eq!(resolve_in(PASSWD, GROUP, "app", &[5], false).map(|user| user.groups), Ok(vec![5, 1001]));
+        assert_eq!(
+            resolve_in(PASSWD, GROUP, "app", &[5], false).map(|user| user.groups),
+            Ok(vec![5, 1001])
+        );
     }
 }

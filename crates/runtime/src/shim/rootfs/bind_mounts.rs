@@ -41,9 +41,13 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
     let step = || format!("mount {} at {}", mount.source.display(), mount.target);
     check_proc_mount(&mount.target)?;
     let (tree, metadata) = match &mount.sub_path {
-        None => (mount::open_tree(None, &mount.source, true).context(step)?, std::fs::metadata(&mount.source).context(step)?),
+        None => (
+            mount::open_tree(None, &mount.source, true).context(step)?,
+            std::fs::metadata(&mount.source).context(step)?,
+        ),
         Some(path) => {
-            let source = sub_path::open(&mount.source, path).context(|| format!("mount subPath {path:?} at {}", mount.target))?;
+            let source = sub_path::open(&mount.source, path)
+                .context(|| format!("mount subPath {path:?} at {}", mount.target))?;
             let tree = mount::open_tree(Some(source.as_fd()), Path::new(""), true).context(step)?;
             (tree, std::fs::File::from(source).metadata().context(step)?)
         }
@@ -56,9 +60,11 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
         Propagation::Bidirectional => 0,
     };
     let mut attributes = 0;
-    for (enabled, attribute) in
-        [(mount.no_suid, libc::MOUNT_ATTR_NOSUID), (mount.no_dev, libc::MOUNT_ATTR_NODEV), (mount.no_exec, libc::MOUNT_ATTR_NOEXEC)]
-    {
+    for (enabled, attribute) in [
+        (mount.no_suid, libc::MOUNT_ATTR_NOSUID),
+        (mount.no_dev, libc::MOUNT_ATTR_NODEV),
+        (mount.no_exec, libc::MOUNT_ATTR_NOEXEC),
+    ] {
         if enabled {
             attributes |= attribute;
         }
@@ -67,10 +73,12 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
         attributes |= libc::MOUNT_ATTR_RDONLY;
     }
     if propagation != 0 || attributes != 0 {
-        mount::set_attributes(MountRef::Tree(tree.as_fd()), attributes, propagation, true).context(step)?;
+        mount::set_attributes(MountRef::Tree(tree.as_fd()), attributes, propagation, true)
+            .context(step)?;
     }
     if mount.read_only {
-        mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
+        mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)
+            .context(step)?;
     }
     Ok(BindMount { tree, target: mount.target.clone(), directory: metadata.is_dir() })
 }
@@ -84,7 +92,12 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
 pub fn etc_files(intent: &Intent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Error> {
     let (mut shared, mut private) = (Vec::new(), Vec::new());
     for file in intent.etc() {
-        let Some(path) = intent.shared_etc.as_ref().map(|directory| shared_etc::path(directory, file)).filter(|path| path.exists()) else {
+        let Some(path) = intent
+            .shared_etc
+            .as_ref()
+            .map(|directory| shared_etc::path(directory, file))
+            .filter(|path| path.exists())
+        else {
             private.push(file);
             continue;
         };
@@ -95,7 +108,8 @@ pub fn etc_files(intent: &Intent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Err
             let _ = shared_etc::restore(&path, &file.content);
         } else if intent.spec.security.read_only_root {
             // As with containerd, such a container cannot redirect the DNS queries of the others.
-            mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
+            mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)
+                .context(step)?;
         }
         shared.push(BindMount { tree, target: file.target.clone(), directory: false });
     }
@@ -104,7 +118,17 @@ pub fn etc_files(intent: &Intent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Err
 
 /// The `/proc` files that tools such as lxcfs mount over to show container limits. Any other mount
 /// in `/proc` could defeat masking.
-const PROC_FILES: &[&str] = &["cpuinfo", "diskstats", "meminfo", "stat", "swaps", "uptime", "loadavg", "slabinfo", "net/dev"];
+const PROC_FILES: &[&str] = &[
+    "cpuinfo",
+    "diskstats",
+    "meminfo",
+    "stat",
+    "swaps",
+    "uptime",
+    "loadavg",
+    "slabinfo",
+    "net/dev",
+];
 
 /// Checks a target lexically. `attach_at` repeats the check after resolving symlinks.
 ///
@@ -128,18 +152,24 @@ pub fn check_proc_mount(target: &str) -> Result<(), Error> {
 /// Fails if a cgroup directory cannot be cloned.
 pub fn cgroups(intent: &Intent, layout: &Layout) -> Result<Vec<BindMount>, Error> {
     let open = |directory: PathBuf, target: String| {
-        let tree = mount::private_tree(&directory).context(|| format!("mount cgroup {}", directory.display()))?;
+        let tree = mount::private_tree(&directory)
+            .context(|| format!("mount cgroup {}", directory.display()))?;
         Ok(BindMount { tree, target, directory: true })
     };
     // Nested container engines do not start without `devices`, `freezer` and `blkio`.
     let visible = if intent.spec.security.privileged { V1_CONTROLLERS } else { V1_VISIBLE };
     match layout {
         Layout::Absent => Ok(Vec::new()),
-        Layout::V2 { root } => Ok(vec![open(root.join(intent.cgroup.trim_start_matches('/')), String::new())?]),
+        Layout::V2 { root } => {
+            Ok(vec![open(root.join(intent.cgroup.trim_start_matches('/')), String::new())?])
+        }
         Layout::V1 { .. } => visible
             .iter()
             .filter_map(|controller| {
-                Some(open(layout.directory(controller, intent.cgroup_for(layout, controller))?, (*controller).to_owned()))
+                Some(open(
+                    layout.directory(controller, intent.cgroup_for(layout, controller))?,
+                    (*controller).to_owned(),
+                ))
             })
             .collect(),
     }

@@ -16,7 +16,14 @@ use crate::{linux::rootless, sys::mount};
 
 const DEV: &str = "/dev";
 /// Name, major and minor of the nodes that every container gets.
-const DEFAULT_NODES: &[(&str, u64, u64)] = &[("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
+const DEFAULT_NODES: &[(&str, u64, u64)] = &[
+    ("null", 1, 3),
+    ("zero", 1, 5),
+    ("full", 1, 7),
+    ("random", 1, 8),
+    ("urandom", 1, 9),
+    ("tty", 5, 0),
+];
 const LINKS: &[(&str, &str)] = &[
     ("/proc/self/fd", "fd"),
     ("/proc/self/fd/0", "stdin"),
@@ -25,7 +32,8 @@ const LINKS: &[(&str, &str)] = &[
     ("pts/ptmx", "ptmx"),
 ];
 /// Entries of the host's `/dev` that are not copied, because the container has its own.
-const SKIPPED: &[&str] = &["pts", "shm", "mqueue", "fd", "console", "ptmx", "tty", ".udev", "stdin", "stdout", "stderr"];
+const SKIPPED: &[&str] =
+    &["pts", "shm", "mqueue", "fd", "console", "ptmx", "tty", ".udev", "stdin", "stdout", "stderr"];
 /// Maximum depth when scanning the host's `/dev`.
 const MAX_DEPTH: usize = 6;
 
@@ -61,9 +69,15 @@ impl Devices {
         }
         let mut mounts = Vec::new();
         for (name, _, _) in DEFAULT_NODES {
-            mounts.push((PathBuf::from(name), mount::open_tree(None, &Path::new(DEV).join(name), false)?));
+            mounts.push((
+                PathBuf::from(name),
+                mount::open_tree(None, &Path::new(DEV).join(name), false)?,
+            ));
         }
-        for DeviceNode { path, .. } in host_nodes.into_iter().filter(|node| !DEFAULT_NODES.iter().any(|(name, _, _)| node.path == Path::new(name))) {
+        for DeviceNode { path, .. } in host_nodes
+            .into_iter()
+            .filter(|node| !DEFAULT_NODES.iter().any(|(name, _, _)| node.path == Path::new(name)))
+        {
             // Skip devices that disappeared.
             if let Ok(tree) = mount::open_tree(None, &Path::new(DEV).join(&path), false) {
                 mounts.push((path, tree));
@@ -80,10 +94,16 @@ impl Devices {
     pub fn populate(&self) -> io::Result<()> {
         let umask = nix::sys::stat::umask(Mode::empty());
         let result = match self {
-            Devices::Mknod(host_nodes) => create_default_nodes().and_then(|()| create_nodes(host_nodes)),
-            Devices::Bind(mounts) => mounts.iter().try_for_each(|(path, tree)| mount_node(path, tree)),
+            Devices::Mknod(host_nodes) => {
+                create_default_nodes().and_then(|()| create_nodes(host_nodes))
+            }
+            Devices::Bind(mounts) => {
+                mounts.iter().try_for_each(|(path, tree)| mount_node(path, tree))
+            }
         };
-        let result = result.and_then(|()| LINKS.iter().try_for_each(|(target, name)| symlink(target, Path::new(DEV).join(name))));
+        let result = result.and_then(|()| {
+            LINKS.iter().try_for_each(|(target, name)| symlink(target, Path::new(DEV).join(name)))
+        });
         nix::sys::stat::umask(umask);
         result
     }
@@ -101,7 +121,8 @@ fn mount_node(path: &Path, tree: &OwnedFd) -> io::Result<()> {
 fn create_default_nodes() -> io::Result<()> {
     DEFAULT_NODES.iter().try_for_each(|(name, major, minor)| {
         let path = Path::new(DEV).join(name);
-        mknod(&path, SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(*major, *minor)).map_err(io::Error::from)
+        mknod(&path, SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(*major, *minor))
+            .map_err(io::Error::from)
     })
 }
 
@@ -126,7 +147,14 @@ fn collect(root: &Path, relative: &Path, depth: usize, nodes: &mut Vec<DeviceNod
         } else if kind.is_char_device() || kind.is_block_device() {
             let flag = if kind.is_char_device() { SFlag::S_IFCHR } else { SFlag::S_IFBLK };
             let mode = metadata.mode() & 0o7777;
-            nodes.push(DeviceNode { path, kind: flag, mode, device: metadata.rdev(), uid: metadata.uid(), gid: metadata.gid() });
+            nodes.push(DeviceNode {
+                path,
+                kind: flag,
+                mode,
+                device: metadata.rdev(),
+                uid: metadata.uid(),
+                gid: metadata.gid(),
+            });
         }
     }
 }
@@ -156,6 +184,10 @@ mod tests {
     fn lists_host_nodes_except_terminals() {
         let nodes = list_host_nodes();
         assert!(nodes.iter().any(|node| node.path == Path::new("null") && node.mode == 0o666));
-        assert!(!nodes.iter().any(|node| node.path.starts_with("pts") || node.path == Path::new("ptmx")));
+        assert!(
+            !nodes
+                .iter()
+                .any(|node| node.path.starts_with("pts") || node.path == Path::new("ptmx"))
+        );
     }
 }

@@ -49,7 +49,8 @@ impl EmptyNamespace {
         let (parent, mut child) = UnixStream::pair()?;
         let ForkResult::Parent { child: pid } = sys::process::fork()? else {
             drop(parent);
-            let report = create_template().map_or_else(|error| error.to_string(), |()| DONE.to_owned());
+            let report =
+                create_template().map_or_else(|error| error.to_string(), |()| DONE.to_owned());
             let _ = child.write_all(report.as_bytes());
             let _ = child.shutdown(Shutdown::Write);
             // Stay alive until the parent has opened the namespace.
@@ -61,7 +62,8 @@ impl EmptyNamespace {
         if report != DONE {
             return Err(io::Error::other(report));
         }
-        File::open(format!("/proc/{pid}/ns/mnt")).map(|namespace| drop(PREPARED.set(EmptyNamespace(namespace))))
+        File::open(format!("/proc/{pid}/ns/mnt"))
+            .map(|namespace| drop(PREPARED.set(EmptyNamespace(namespace))))
     }
 
     /// Returns the template. Without one, containers copy the host's namespace.
@@ -88,7 +90,11 @@ fn create_template() -> io::Result<()> {
     let root = fs::metadata("/")?.dev();
     // Test `setns` as containers will use it: it needs `CAP_SYS_CHROOT` and escapes a chroot.
     setns(&namespace, CloneFlags::CLONE_NEWNS)?;
-    if fs::metadata("/")?.dev() == root { Ok(()) } else { Err(io::Error::other("running in a chroot")) }
+    if fs::metadata("/")?.dev() == root {
+        Ok(())
+    } else {
+        Err(io::Error::other("running in a chroot"))
+    }
 }
 
 /// Replaces all mounts with a read-only root that contains `directories`. The caller must have a
@@ -99,7 +105,11 @@ fn create_template() -> io::Result<()> {
 /// Fails if a mount operation fails.
 pub fn pivot_to_empty_root(directories: &[&str]) -> io::Result<()> {
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
-    let root = mount::new_filesystem("tmpfs", &[("size", "4096"), ("mode", "0555")], libc::MOUNT_ATTR_NOSUID)?;
+    let root = mount::new_filesystem(
+        "tmpfs",
+        &[("size", "4096"), ("mode", "0555")],
+        libc::MOUNT_ATTR_NOSUID,
+    )?;
     // Any existing directory works.
     let mount_point = Path::new("/proc");
     mount::attach(root.as_fd(), mount_point)?;

@@ -53,7 +53,10 @@ impl ImageVolume {
             }
             let directory = intent.root.join(rootfs_pool::VOLUMES).join(index.to_string());
             fs::create_dir_all(&directory).context(step)?;
-            Ok(ImageVolume { tree: mount::private_tree(&directory).context(step)?, target: target.clone() })
+            Ok(ImageVolume {
+                tree: mount::private_tree(&directory).context(step)?,
+                target: target.clone(),
+            })
         };
         intent.spec.image_volumes.iter().enumerate().map(create).collect()
     }
@@ -70,7 +73,9 @@ impl ImageVolume {
         let populate = || -> io::Result<bool> {
             let (root, target) = (Path::new("/"), Path::new(&self.target));
             safe_path::create_dir_all(root, target)?;
-            let Some(source) = locate_in_image(&safe_path::open_path(root, target)?)? else { return Ok(false) };
+            let Some(source) = locate_in_image(&safe_path::open_path(root, target)?)? else {
+                return Ok(false);
+            };
             copy_tree(&source, &descriptor_path(&self.tree).join("."))?;
             Ok(true)
         };
@@ -127,7 +132,12 @@ fn copy_content(from: &Path, to: &Path, metadata: &Metadata) -> io::Result<()> {
         return symlink(fs::read_link(from)?, to);
     }
     if !metadata.is_file() {
-        return Ok(mknod(to, SFlag::from_bits_truncate(metadata.mode()), Mode::empty(), metadata.rdev())?);
+        return Ok(mknod(
+            to,
+            SFlag::from_bits_truncate(metadata.mode()),
+            Mode::empty(),
+            metadata.rdev(),
+        )?);
     }
     let (mut from, mut to) = (File::open(from)?, File::create_new(to)?);
     // Holes stay holes: a small layer can hold a sparse file of many GiB.

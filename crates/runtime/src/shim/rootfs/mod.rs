@@ -20,7 +20,10 @@ use std::{
 
 use nix::mount::{MsFlags, mount};
 
-use self::{bind_mounts::BindMount, devices::Devices, empty_namespace::EmptyNamespace, image_volumes::ImageVolume, scratch::Scratch};
+use self::{
+    bind_mounts::BindMount, devices::Devices, empty_namespace::EmptyNamespace,
+    image_volumes::ImageVolume, scratch::Scratch,
+};
 use super::confinement;
 use crate::{
     Error,
@@ -69,27 +72,43 @@ impl Rootfs {
     pub fn enter<T>(&self, intent: &Intent, inspect_image: impl FnOnce() -> T) -> Result<T, Error> {
         let security = &intent.spec.security;
         let mount_point = match self.template() {
-            Some(empty) => {
-                empty.enter_copy().map(|()| Path::new(empty_namespace::MOUNT_POINT)).context(|| "create a mount namespace".into())?
-            }
+            Some(empty) => empty
+                .enter_copy()
+                .map(|()| Path::new(empty_namespace::MOUNT_POINT))
+                .context(|| "create a mount namespace".into())?,
             None => &intent.mount_point,
         };
         // Stop mounts from propagating to the host.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
             .context(|| "make mounts private".into())?;
-        let kernel_mounts = if rootless::is_active() { self.create_proc_and_sys(security.privileged)? } else { Vec::new() };
-        let overlay_step = || format!("mount an overlay in {} (--data-dir must be on ext4, xfs, btrfs or tmpfs)", intent.mount_point.display());
+        let kernel_mounts = if rootless::is_active() {
+            self.create_proc_and_sys(security.privileged)?
+        } else {
+            Vec::new()
+        };
+        let overlay_step = || {
+            format!(
+                "mount an overlay in {} (--data-dir must be on ext4, xfs, btrfs or tmpfs)",
+                intent.mount_point.display()
+            )
+        };
         mount::attach(self.scratch.tree.as_fd(), mount_point).context(overlay_step)?;
         std::env::set_current_dir(mount_point).context(overlay_step)?;
         // The upper directory is discarded with the container, so skip syncing it. `volatile`
         // (Linux 5.10) saves about 10 ms per container on ext4.
         let overlay = &self.scratch.overlay;
         match &self.prepared {
-            Some(tree) => mount::attach(tree.as_fd(), Path::new(scratch::ROOT)).context(overlay_step)?,
-            None => mount_overlay(&format!("{overlay},volatile")).or_else(|_| mount_overlay(overlay)).context(overlay_step)?,
+            Some(tree) => {
+                mount::attach(tree.as_fd(), Path::new(scratch::ROOT)).context(overlay_step)?
+            }
+            None => mount_overlay(&format!("{overlay},volatile"))
+                .or_else(|_| mount_overlay(overlay))
+                .context(overlay_step)?,
         }
-        let empty_dir = mount::open_tree(None, Path::new(scratch::EMPTY), false).context(overlay_step)?;
-        let cgroups = mount::open_tree(None, Path::new(scratch::CGROUPS), false).context(overlay_step)?;
+        let empty_dir =
+            mount::open_tree(None, Path::new(scratch::EMPTY), false).context(overlay_step)?;
+        let cgroups =
+            mount::open_tree(None, Path::new(scratch::CGROUPS), false).context(overlay_step)?;
         let mut files = Vec::new();
         for (name, target) in &self.scratch.files {
             files.push((mount::open_tree(None, name, false).context(overlay_step)?, target));
@@ -102,11 +121,14 @@ impl Rootfs {
             ensure_mount_point(target)?;
             match self.shared.iter().chain(&kernel_mounts).find(|(shared, _)| shared == target) {
                 Some((_, tree)) => mount::attach(tree.as_fd(), Path::new(target)).context(step)?,
-                None => base_mount(target, kind, *flags, options, security.privileged).context(step)?,
+                None => {
+                    base_mount(target, kind, *flags, options, security.privileged).context(step)?
+                }
             }
         }
         self.devices.populate().context(|| "populate /dev".into())?;
-        mount_cgroups(&self.cgroups, &cgroups, security.privileged).context(|| format!("mount cgroups at {CGROUPS}"))?;
+        mount_cgroups(&self.cgroups, &cgroups, security.privileged)
+            .context(|| format!("mount cgroups at {CGROUPS}"))?;
         mask_paths(empty_dir, security.privileged, security.privileged || security.unmasked_proc)?;
         let mut image_volumes = Vec::new();
         for volume in &self.image_volumes {
@@ -116,9 +138,15 @@ impl Rootfs {
         }
         // (tree, target, whether it is a directory, whether it may be left out)
         let files = files.iter().map(|(tree, target)| (tree.as_fd(), target.as_str(), false, true));
-        let volumes = self.volumes.iter().map(|volume| (volume.tree.as_fd(), volume.target.as_str(), volume.directory, false));
-        let etc = self.etc.iter().map(|file| (file.tree.as_fd(), file.target.as_str(), false, true));
-        let image_volumes = image_volumes.iter().map(|volume| (volume.tree.as_fd(), volume.target.as_str(), true, true));
+        let volumes = self
+            .volumes
+            .iter()
+            .map(|volume| (volume.tree.as_fd(), volume.target.as_str(), volume.directory, false));
+        let etc =
+            self.etc.iter().map(|file| (file.tree.as_fd(), file.target.as_str(), false, true));
+        let image_volumes = image_volumes
+            .iter()
+            .map(|volume| (volume.tree.as_fd(), volume.target.as_str(), true, true));
         let mut all: Vec<_> = image_volumes.chain(etc).chain(files).chain(volumes).collect();
         // Mount parents before children. The sort is stable, so a volume wins over other mounts at
         // the same target.
@@ -130,8 +158,13 @@ impl Rootfs {
             // Create the working directory while the root is writable. A failure is reported when
             // entering it.
             let _ = safe_path::create_dir_all(Path::new("/"), Path::new(&intent.spec.working_dir));
-            mount::set_attributes(MountRef::Path(Path::new("/")), libc::MOUNT_ATTR_RDONLY, 0, false)
-                .context(|| "make the root read-only".into())?;
+            mount::set_attributes(
+                MountRef::Path(Path::new("/")),
+                libc::MOUNT_ATTR_RDONLY,
+                0,
+                false,
+            )
+            .context(|| "make the root read-only".into())?;
         }
         Ok(inspected)
     }
@@ -144,9 +177,12 @@ impl Rootfs {
         let mut mounts = Vec::new();
         let data = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
         let read_only = if privileged { 0 } else { libc::MOUNT_ATTR_RDONLY };
-        for (target, kind, attributes) in [("/proc", "proc", data), ("/sys", "sysfs", data | read_only)] {
+        for (target, kind, attributes) in
+            [("/proc", "proc", data), ("/sys", "sysfs", data | read_only)]
+        {
             if !self.shared.iter().any(|(shared, _)| *shared == target) {
-                let tree = mount::new_filesystem(kind, &[], attributes).context(|| format!("mount {target} in rootless mode"))?;
+                let tree = mount::new_filesystem(kind, &[], attributes)
+                    .context(|| format!("mount {target} in rootless mode"))?;
                 mounts.push((target, tree));
             }
         }
@@ -165,14 +201,30 @@ fn ensure_mount_point(target: &str) -> Result<(), Error> {
     match fs::symlink_metadata(target) {
         Ok(metadata) if metadata.is_dir() => Ok(()),
         Ok(_) => Err(Error::Failed(format!("mount {target}: not a directory in the image"))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir(target).context(step),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            fs::create_dir(target).context(step)
+        }
         Err(error) => Err(error).context(step),
     }
 }
 
-fn base_mount(target: &str, kind: &str, flags: MsFlags, options: &str, privileged: bool) -> nix::Result<()> {
+fn base_mount(
+    target: &str,
+    kind: &str,
+    flags: MsFlags,
+    options: &str,
+    privileged: bool,
+) -> nix::Result<()> {
     let flags = if privileged { flags & !MsFlags::MS_RDONLY } else { flags };
-    let mount = |options: &str| mount(Some(kind), target, Some(kind), flags, Some(options).filter(|options| !options.is_empty()));
+    let mount = |options: &str| {
+        mount(
+            Some(kind),
+            target,
+            Some(kind),
+            flags,
+            Some(options).filter(|options| !options.is_empty()),
+        )
+    };
     match mount(options) {
         // The `tty` group may be unmapped in a user namespace.
         Err(nix::errno::Errno::EINVAL) if options.contains(confinement::TTY_GROUP_OPTION) => {
@@ -186,7 +238,9 @@ fn base_mount(target: &str, kind: &str, flags: MsFlags, options: &str, privilege
 fn mount_cgroups(cgroups: &[BindMount], top: &OwnedFd, privileged: bool) -> io::Result<()> {
     let flags = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
     match cgroups {
-        [unified] if unified.target.is_empty() => mount::attach(unified.tree.as_fd(), Path::new(CGROUPS))?,
+        [unified] if unified.target.is_empty() => {
+            mount::attach(unified.tree.as_fd(), Path::new(CGROUPS))?
+        }
         controllers => {
             mount::attach(top.as_fd(), Path::new(CGROUPS))?;
             for controller in controllers {
@@ -213,8 +267,10 @@ fn create_directory(path: &Path) -> io::Result<OwnedFd> {
 
 /// Applies the masked and read-only paths. Directories are masked with `empty_dir`.
 fn mask_paths(empty_dir: OwnedFd, unmask_sys: bool, unmask_proc: bool) -> Result<(), Error> {
-    let is_unmasked = |path: &str| if path.starts_with("/proc/") { unmask_proc } else { unmask_sys };
-    mount::set_attributes(MountRef::Tree(empty_dir.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(|| "prepare masks".into())?;
+    let is_unmasked =
+        |path: &str| if path.starts_with("/proc/") { unmask_proc } else { unmask_sys };
+    mount::set_attributes(MountRef::Tree(empty_dir.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)
+        .context(|| "prepare masks".into())?;
     let mut empty_dir = Some(empty_dir);
     let mut first_mask: Option<&str> = None;
     for path in confinement::MASKED_PATHS.iter().filter(|path| !is_unmasked(path)) {
@@ -241,7 +297,8 @@ fn mask_paths(empty_dir: OwnedFd, unmask_sys: bool, unmask_proc: bool) -> Result
             Err(nix::errno::Errno::ENOENT) => continue,
             result => result.context(step)?,
         }
-        mount::set_attributes(MountRef::Path(Path::new(path)), libc::MOUNT_ATTR_RDONLY, 0, true).context(step)?;
+        mount::set_attributes(MountRef::Path(Path::new(path)), libc::MOUNT_ATTR_RDONLY, 0, true)
+            .context(step)?;
     }
     Ok(())
 }
@@ -265,20 +322,30 @@ fn resolve_symlink(path: &Path) -> io::Result<PathBuf> {
 
 /// Attaches a mount, creating its mount point if needed. An `optional` mount is skipped if that
 /// fails on a read-only volume.
-fn attach_at(tree: BorrowedFd<'_>, target: &str, directory: bool, optional: bool) -> Result<(), Error> {
+fn attach_at(
+    tree: BorrowedFd<'_>,
+    target: &str,
+    directory: bool,
+    optional: bool,
+) -> Result<(), Error> {
     let step = || format!("mount {target}");
     let path = Path::new(target);
     if !path.is_absolute() {
         return Err(Error::Failed(format!("mount {target}: not an absolute path")));
     }
     let mount_point = match open_or_create(path, directory) {
-        Err(error) if optional && error.kind() == io::ErrorKind::ReadOnlyFilesystem => return Ok(()),
+        Err(error) if optional && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            return Ok(());
+        }
         result => result.context(step)?,
     };
     // Catch symlinks into `/proc`, which `bind_mounts::check_proc_mount` cannot see.
-    let resolved = fs::read_link(format!("/proc/self/fd/{}", mount_point.as_raw_fd())).context(step)?;
+    let resolved =
+        fs::read_link(format!("/proc/self/fd/{}", mount_point.as_raw_fd())).context(step)?;
     if resolved.starts_with("/proc") && !path.starts_with("/proc") {
-        return Err(Error::Failed(format!("{target:?} cannot be a mount point: it resolves into /proc")));
+        return Err(Error::Failed(format!(
+            "{target:?} cannot be a mount point: it resolves into /proc"
+        )));
     }
     mount::attach_to(tree, mount_point.as_fd()).context(step)
 }

@@ -36,12 +36,23 @@ fn open(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
 /// # Errors
 ///
 /// Returns the `openat2` error, which is `EXDEV` for an escape under `RESOLVE_BENEATH`.
-pub fn resolve(root: &File, path: &Path, flags: OFlag, scope: ResolveFlags) -> Result<OwnedFd, Errno> {
+pub fn resolve(
+    root: &File,
+    path: &Path,
+    flags: OFlag,
+    scope: ResolveFlags,
+) -> Result<OwnedFd, Errno> {
     let flags = OFlags::from_bits_retain(flags.bits() as u32) | OFlags::CLOEXEC;
     // openat2(2) rejects a mode unless it may create the file.
     let mode = if flags.contains(OFlags::CREATE) { 0o644 } else { 0 };
     for _ in 0..MAX_ATTEMPTS {
-        match openat2(root, path, flags, rustix::fs::Mode::from_raw_mode(mode), scope | ResolveFlags::NO_MAGICLINKS) {
+        match openat2(
+            root,
+            path,
+            flags,
+            rustix::fs::Mode::from_raw_mode(mode),
+            scope | ResolveFlags::NO_MAGICLINKS,
+        ) {
             Err(rustix::io::Errno::AGAIN) => {}
             result => return result.map_err(|error| Errno::from_raw(error.raw_os_error())),
         }
@@ -81,7 +92,8 @@ pub fn chdir(path: &Path) -> io::Result<()> {
 ///
 /// Fails if it cannot be opened or its major and minor differ from `number`.
 pub fn open_device(path: &str, number: (u64, u64), flags: OFlag) -> io::Result<OwnedFd> {
-    let device = open(&File::open("/")?, Path::new(path), flags | OFlag::O_NOCTTY | OFlag::O_NONBLOCK)?;
+    let device =
+        open(&File::open("/")?, Path::new(path), flags | OFlag::O_NOCTTY | OFlag::O_NONBLOCK)?;
     let status = fstat(device.as_raw_fd())?;
     let kind = SFlag::from_bits_truncate(status.st_mode) & SFlag::S_IFMT;
     if kind == SFlag::S_IFCHR && (major(status.st_rdev), minor(status.st_rdev)) == number {
@@ -106,11 +118,17 @@ pub fn read_text(root: &Path, path: &str, limit: u64) -> io::Result<Option<Strin
         Err(error) => return Err(error.into()),
     };
     // Skip kernel files. Reading `/proc/kmsg`, for example, would consume the host's messages.
-    if !handle.metadata()?.is_file() || matches!(fstatfs(&handle)?.filesystem_type(), PROC_SUPER_MAGIC | SYSFS_MAGIC) {
+    if !handle.metadata()?.is_file()
+        || matches!(fstatfs(&handle)?.filesystem_type(), PROC_SUPER_MAGIC | SYSFS_MAGIC)
+    {
         return Ok(None);
     }
     // Non-blocking, in case the file was just replaced by a FIFO.
-    let file = File::from(open(&root, Path::new(path), OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)?);
+    let file = File::from(open(
+        &root,
+        Path::new(path),
+        OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY,
+    )?);
     if !file.metadata()?.is_file() {
         return Ok(None);
     }
@@ -125,7 +143,11 @@ pub fn read_text(root: &Path, path: &str, limit: u64) -> io::Result<Option<Strin
 ///
 /// Fails if it cannot be created inside `root`.
 pub fn create_file(root: &Path, path: &Path) -> io::Result<()> {
-    open(&File::open(root)?, path, OFlag::O_CREAT | OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)?;
+    open(
+        &File::open(root)?,
+        path,
+        OFlag::O_CREAT | OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY,
+    )?;
     Ok(())
 }
 
@@ -201,7 +223,8 @@ mod tests {
         assert_eq!(read("/upwards/passwd").as_deref(), Some("inside"));
         assert_eq!(read("/real"), None);
         // Opening a socket fails, so it stands in for a device that must not be opened.
-        let _socket = std::os::unix::net::UnixListener::bind(root.path().join("real/socket")).unwrap();
+        let _socket =
+            std::os::unix::net::UnixListener::bind(root.path().join("real/socket")).unwrap();
         assert_eq!(read("/real/socket"), None);
 
         create_dir_all(root.path(), Path::new("/absolute/a/b")).unwrap();
@@ -214,7 +237,10 @@ mod tests {
 
         create_file(root.path(), Path::new("/absolute/../made")).unwrap();
         create_file(root.path(), Path::new("/real/passwd")).unwrap();
-        assert_eq!((read("/made").as_deref(), read("/real/passwd").as_deref()), (Some(""), Some("inside")));
+        assert_eq!(
+            (read("/made").as_deref(), read("/real/passwd").as_deref()),
+            (Some(""), Some("inside"))
+        );
         create_file(root.path(), Path::new("/etc/made")).unwrap();
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     }
@@ -256,10 +282,16 @@ mod tests {
     fn creates_targets_of_dangling_symlinks() {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("var")).unwrap();
-        for (link, target) in [("var/run", "/only-inside"), ("var/log", "volatile/log"), ("var/round", "gone/../round")] {
+        for (link, target) in [
+            ("var/run", "/only-inside"),
+            ("var/log", "volatile/log"),
+            ("var/round", "gone/../round"),
+        ] {
             std::os::unix::fs::symlink(target, root.path().join(link)).unwrap();
         }
-        for (path, real) in [("/var/run/secrets", "only-inside/secrets"), ("/var/log/app", "var/volatile/log/app")] {
+        for (path, real) in
+            [("/var/run/secrets", "only-inside/secrets"), ("/var/log/app", "var/volatile/log/app")]
+        {
             create_dir_all(root.path(), Path::new(path)).unwrap();
             assert!(root.path().join(real).is_dir(), "{path}");
         }

@@ -27,7 +27,8 @@ use crate::{
 
 /// Maximum size of a termination message, as in Kubernetes.
 pub const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
-/// Bytes that the scratch may hold. Containers can write to some of its files (`/etc/hosts`, the termination message).
+/// Bytes that the scratch may hold. Containers can write to some of its files (`/etc/hosts`, the
+/// termination message).
 const SCRATCH_BYTES: usize = 4 << 20;
 /// The mount point of the container's root.
 pub const ROOT: &str = "root";
@@ -62,18 +63,25 @@ impl Scratch {
     ///
     /// Fails if the tmpfs cannot be set up, a layer cannot be locked or the message path is inside
     /// `/proc`.
-    pub fn new(intent: &Intent, etc: &[&EtcFile], overlay_dirs: Option<[&Path; 2]>) -> Result<Self, Error> {
+    pub fn new(
+        intent: &Intent,
+        etc: &[&EtcFile],
+        overlay_dirs: Option<[&Path; 2]>,
+    ) -> Result<Self, Error> {
         let step = || "create the container's scratch tmpfs".into();
         let size = SCRATCH_BYTES.to_string();
         let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
-        let tree = mount::new_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes).context(step)?;
+        let tree = mount::new_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes)
+            .context(step)?;
         for (name, mode) in [(ROOT, 0o755), (EMPTY, 0o555), (CGROUPS, 0o755)] {
             rustix::fs::mkdirat(&tree, name, Mode::from_bits_truncate(mode)).context(step)?;
         }
         let mut files = Vec::new();
         for (index, EtcFile { target, content }) in etc.iter().enumerate() {
             let name = format!("e{index}");
-            create(&tree, &name, 0o644).and_then(|mut file| file.write_all(content.as_bytes())).context(step)?;
+            create(&tree, &name, 0o644)
+                .and_then(|mut file| file.write_all(content.as_bytes()))
+                .context(step)?;
             files.push((PathBuf::from(name), target.clone()));
         }
         let mut message = None;
@@ -86,7 +94,10 @@ impl Scratch {
             files.push((PathBuf::from(TERMINATION_MESSAGE), target.clone()));
         }
         let layers = lock_layers(&intent.spec.layers)?;
-        let overlay = overlay_dirs.map(|overlay_dirs| link_layers(&tree, intent, overlay_dirs)).transpose()?.unwrap_or_default();
+        let overlay = overlay_dirs
+            .map(|overlay_dirs| link_layers(&tree, intent, overlay_dirs))
+            .transpose()?
+            .unwrap_or_default();
         Ok(Scratch { tree, message, overlay, files, _layers: layers })
     }
 
@@ -96,8 +107,12 @@ impl Scratch {
         let Some(file) = &mut self.message else { return String::new() };
         let mut bytes = Vec::new();
         // Keep the tail, like the kubelet.
-        let offset = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(MAX_TERMINATION_MESSAGE_BYTES));
-        let result = file.seek(SeekFrom::Start(offset)).and_then(|_| file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut bytes));
+        let offset = file
+            .metadata()
+            .map_or(0, |metadata| metadata.len().saturating_sub(MAX_TERMINATION_MESSAGE_BYTES));
+        let result = file
+            .seek(SeekFrom::Start(offset))
+            .and_then(|_| file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut bytes));
         if result.is_err() {
             return String::new();
         }
@@ -112,8 +127,14 @@ impl Scratch {
 
 /// Links the layers under short names and returns the overlay options, topmost layer first. The
 /// options must fit in a page, and paths must not contain separators.
-fn link_layers(tree: &OwnedFd, intent: &Intent, [upper, work]: [&Path; 2]) -> Result<String, Error> {
-    let link = |target: &Path, name: &str| rustix::fs::symlinkat(target, tree, name).context(|| format!("link {}", target.display()));
+fn link_layers(
+    tree: &OwnedFd,
+    intent: &Intent,
+    [upper, work]: [&Path; 2],
+) -> Result<String, Error> {
+    let link = |target: &Path, name: &str| {
+        rustix::fs::symlinkat(target, tree, name).context(|| format!("link {}", target.display()))
+    };
     let mut names = Vec::new();
     for (index, layer) in intent.spec.layers.iter().enumerate() {
         link(layer, &index.to_string())?;
@@ -125,7 +146,11 @@ fn link_layers(tree: &OwnedFd, intent: &Intent, [upper, work]: [&Path; 2]) -> Re
     names.push("b".into());
     link(upper, UPPER)?;
     link(work, WORK)?;
-    Ok(format!("lowerdir={},upperdir={UPPER},workdir={WORK}{}", names.join(":"), rootless::overlay_option()))
+    Ok(format!(
+        "lowerdir={},upperdir={UPPER},workdir={WORK}{}",
+        names.join(":"),
+        rootless::overlay_option()
+    ))
 }
 
 fn create(tree: &OwnedFd, name: &str, mode: u32) -> io::Result<File> {
@@ -140,11 +165,15 @@ fn lock_layers(layers: &[PathBuf]) -> Result<Vec<File>, Error> {
         let file = File::open(layer).context(|| format!("find image layer {}", layer.display()))?;
         file.lock_shared().context(step)?;
         // The previous lock holder may have renamed the layer to delete it.
-        let (locked, current) = (file.metadata().context(step)?, std::fs::metadata(layer).context(step)?);
+        let (locked, current) =
+            (file.metadata().context(step)?, std::fs::metadata(layer).context(step)?);
         if (locked.dev(), locked.ino()) == (current.dev(), current.ino()) {
             Ok(file)
         } else {
-            Err(Error::Failed(format!("image layer {} was replaced: start the container again", layer.display())))
+            Err(Error::Failed(format!(
+                "image layer {} was replaced: start the container again",
+                layer.display()
+            )))
         }
     };
     layers.iter().filter(|layer| !rootfs_pool::is_host_root(layer)).map(lock).collect()

@@ -40,7 +40,12 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
         match part {
             Component::Normal(name) => names.push_back(name.to_owned()),
             Component::CurDir => {}
-            _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "subPath must be relative and must not contain '..'")),
+            _ => {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    "subPath must be relative and must not contain '..'",
+                ));
+            }
         }
     }
     let mut current = PathBuf::from(".");
@@ -64,9 +69,16 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
             }
             // An absolute symlink may still point into the volume. If so, restart from its root.
             Err(Errno::EXDEV) => {
-                let target = links.next().and_then(|_| readlinkat(Some(handle.as_raw_fd()), name.as_os_str()).ok());
-                let Some(relative) = target.and_then(|target| relative_to(volume, Path::new(&target))) else {
-                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, "subPath escapes its volume"));
+                let target = links
+                    .next()
+                    .and_then(|_| readlinkat(Some(handle.as_raw_fd()), name.as_os_str()).ok());
+                let Some(relative) =
+                    target.and_then(|target| relative_to(volume, Path::new(&target)))
+                else {
+                    return Err(io::Error::new(
+                        io::ErrorKind::PermissionDenied,
+                        "subPath escapes its volume",
+                    ));
                 };
                 relative.iter().rev().for_each(|name| names.push_front(name.to_owned()));
                 current = PathBuf::from(".");
@@ -80,7 +92,11 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
 
 /// Strips the volume's prefix lexically, without accessing `target`.
 fn relative_to(volume: &Path, target: &Path) -> Option<PathBuf> {
-    target.strip_prefix(volume).ok().or_else(|| target.strip_prefix(volume.canonicalize().ok()?).ok()).map(Path::to_owned)
+    target
+        .strip_prefix(volume)
+        .ok()
+        .or_else(|| target.strip_prefix(volume.canonicalize().ok()?).ok())
+        .map(Path::to_owned)
 }
 
 fn open_beneath(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
@@ -136,7 +152,11 @@ mod tests {
         ];
         for (path, expected) in cases {
             let result = open(&root, path);
-            assert_eq!(result.as_ref().ok().map(fd_path), expected.map(|expected| root.join(expected)), "{path}: {result:?}");
+            assert_eq!(
+                result.as_ref().ok().map(fd_path),
+                expected.map(|expected| root.join(expected)),
+                "{path}: {result:?}"
+            );
         }
         assert_eq!(fs::metadata(root.join("new")).unwrap().permissions().mode() & 0o7777, 0o777);
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);

@@ -3,11 +3,15 @@
 use syscalls::{Sysno, arm, x86};
 
 /// Operations of socketcall(2), numbered from 1 (`linux/net.h`).
-const SOCKETCALL_OPERATIONS: &str = "socket bind connect listen accept getsockname getpeername socketpair send recv sendto recvfrom \
-    shutdown setsockopt getsockopt sendmsg recvmsg accept4 recvmmsg sendmmsg";
+const SOCKETCALL_OPERATIONS: &str = "socket bind connect listen accept getsockname getpeername \
+     socketpair send recv sendto recvfrom shutdown setsockopt getsockopt sendmsg recvmsg accept4 \
+     recvmmsg sendmmsg";
 /// Groups of operations of ipc(2), each with its first number (`linux/ipc.h`).
-const IPC_OPERATIONS: [(u64, &str); 3] =
-    [(1, "semop semget semctl semtimedop"), (11, "msgsnd msgrcv msgget msgctl"), (21, "shmat shmdt shmget shmctl")];
+const IPC_OPERATIONS: [(u64, &str); 3] = [
+    (1, "semop semget semctl semtimedop"),
+    (11, "msgsnd msgrcv msgget msgctl"),
+    (21, "shmat shmdt shmget shmctl"),
+];
 
 /// A calling convention with its own system call numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +63,10 @@ impl Abi {
 
     /// The multiplexer that also offers the call `name`, and the operation that selects it there.
     pub fn multiplexer(self, name: &str) -> Option<(u32, u64)> {
-        let groups = IPC_OPERATIONS.into_iter().map(|group| ("ipc", group)).chain([("socketcall", (1, SOCKETCALL_OPERATIONS))]);
+        let groups = IPC_OPERATIONS
+            .into_iter()
+            .map(|group| ("ipc", group))
+            .chain([("socketcall", (1, SOCKETCALL_OPERATIONS))]);
         groups.into_iter().find_map(|(multiplexer, (first, operations))| {
             let index = operations.split_whitespace().position(|operation| operation == name)?;
             Some((self.number(multiplexer)?, first + index as u64))

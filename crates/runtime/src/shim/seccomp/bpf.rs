@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seccompiler::{BackendError, BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch, sock_filter};
+use seccompiler::{
+    BackendError, BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule,
+    TargetArch, sock_filter,
+};
 
 use super::abi::Abi;
 
@@ -37,7 +40,11 @@ impl CallSet {
     /// # Errors
     ///
     /// Fails if seccompiler rejects the rule.
-    pub fn add(&mut self, number: u32, conditions: Vec<SeccompCondition>) -> Result<(), BackendError> {
+    pub fn add(
+        &mut self,
+        number: u32,
+        conditions: Vec<SeccompCondition>,
+    ) -> Result<(), BackendError> {
         if conditions.is_empty() {
             self.always.insert(number);
         } else {
@@ -52,7 +59,12 @@ impl CallSet {
     /// # Errors
     ///
     /// Fails if seccompiler rejects the filter.
-    pub fn compile(self, matched: SeccompAction, otherwise: SeccompAction, newest: u32) -> Result<BpfProgram, BackendError> {
+    pub fn compile(
+        self,
+        matched: SeccompAction,
+        otherwise: SeccompAction,
+        newest: u32,
+    ) -> Result<BpfProgram, BackendError> {
         let mut ranges: Vec<(u32, u32)> = Vec::new();
         for number in self.always {
             match ranges.last_mut() {
@@ -63,9 +75,13 @@ impl CallSet {
         let mut section = vec![encode(LOAD, 0, 0, NUMBER_OFFSET)];
         section.extend(search(&ranges, matched.clone().into(), 0));
         section.extend([encode(IF_ABOVE, 0, 1, newest), encode(RETURN, 0, 0, RETURN_ENOSYS)]);
-        let comparisons: BpfProgram = SeccompFilter::new(self.conditional, otherwise, matched, TargetArch::x86_64)?.try_into()?;
+        let comparisons: BpfProgram =
+            SeccompFilter::new(self.conditional, otherwise, matched, TargetArch::x86_64)?
+                .try_into()?;
         // Only the leading check, up to the first return, depends on the architecture.
-        section.extend(comparisons.into_iter().skip_while(|instruction| instruction.code != RETURN).skip(1));
+        section.extend(
+            comparisons.into_iter().skip_while(|instruction| instruction.code != RETURN).skip(1),
+        );
         Ok(section)
     }
 }
@@ -73,8 +89,13 @@ impl CallSet {
 /// A prefix for a section that returns `action` for one call, optionally only for one value of the
 /// low 32 bits of its first argument.
 pub fn intercept(number: u32, first_argument: Option<u32>, action: u32) -> BpfProgram {
-    let argument = first_argument.map_or_else(Vec::new, |value| vec![encode(LOAD, 0, 0, FIRST_ARGUMENT_OFFSET), encode(IF_EQUAL, 0, 1, value)]);
-    let call = vec![encode(LOAD, 0, 0, NUMBER_OFFSET), encode(IF_EQUAL, 0, argument.len() as u8 + 1, number)];
+    let argument = first_argument.map_or_else(Vec::new, |value| {
+        vec![encode(LOAD, 0, 0, FIRST_ARGUMENT_OFFSET), encode(IF_EQUAL, 0, 1, value)]
+    });
+    let call = vec![
+        encode(LOAD, 0, 0, NUMBER_OFFSET),
+        encode(IF_EQUAL, 0, argument.len() as u8 + 1, number),
+    ];
     [call, argument, vec![encode(RETURN, 0, 0, action)]].concat()
 }
 
@@ -82,7 +103,10 @@ pub fn intercept(number: u32, first_argument: Option<u32>, action: u32) -> BpfPr
 pub fn link(sections: Vec<(Abi, BpfProgram)>) -> BpfProgram {
     let mut program = vec![encode(LOAD, 0, 0, ARCHITECTURE_OFFSET)];
     for (abi, section) in sections {
-        program.extend([encode(IF_EQUAL, 1, 0, abi.audit_arch()), encode(JUMP, 0, 0, section.len() as u32)]);
+        program.extend([
+            encode(IF_EQUAL, 1, 0, abi.audit_arch()),
+            encode(JUMP, 0, 0, section.len() as u32),
+        ]);
         program.extend(section);
     }
     program.push(encode(RETURN, 0, 0, libc::SECCOMP_RET_KILL_PROCESS));
@@ -105,14 +129,24 @@ fn search(ranges: &[(u32, u32)], action: u32, skip: usize) -> BpfProgram {
     match ranges {
         [] => vec![encode(JUMP, 0, 0, skip as u32)],
         [(first, last)] => {
-            vec![encode(IF_AT_LEAST, 0, 2, *first), encode(IF_ABOVE, 1, 0, *last), encode(RETURN, 0, 0, action), encode(JUMP, 0, 0, skip as u32)]
+            vec![
+                encode(IF_AT_LEAST, 0, 2, *first),
+                encode(IF_ABOVE, 1, 0, *last),
+                encode(RETURN, 0, 0, action),
+                encode(JUMP, 0, 0, skip as u32),
+            ]
         }
         _ => {
             let (lower, upper) = ranges.split_at(ranges.len() / 2);
             let above = search(upper, action, skip);
             let below = search(lower, action, above.len() + skip);
             // A conditional jump alone reaches only 255 instructions.
-            [vec![encode(IF_AT_LEAST, 0, 1, upper[0].0), encode(JUMP, 0, 0, below.len() as u32)], below, above].concat()
+            [
+                vec![encode(IF_AT_LEAST, 0, 1, upper[0].0), encode(JUMP, 0, 0, below.len() as u32)],
+                below,
+                above,
+            ]
+            .concat()
         }
     }
 }
@@ -149,8 +183,13 @@ mod tests {
     fn the_search_matches_exactly_the_listed_numbers() {
         for gap in [1, 2, 3, 50, 1000] {
             let mut calls = CallSet::default();
-            (0..=450).filter(|number| number % gap != 0).for_each(|number| calls.add(number, Vec::new()).unwrap());
-            let program = link(vec![(Abi::Native, calls.compile(SeccompAction::Allow, SeccompAction::Trap, 450).unwrap())]);
+            (0..=450)
+                .filter(|number| number % gap != 0)
+                .for_each(|number| calls.add(number, Vec::new()).unwrap());
+            let program = link(vec![(
+                Abi::Native,
+                calls.compile(SeccompAction::Allow, SeccompAction::Trap, 450).unwrap(),
+            )]);
             for number in (0..500).chain([0x4000_0001, u32::MAX]) {
                 let expected = match number {
                     451.. => RETURN_ENOSYS,
@@ -158,7 +197,10 @@ mod tests {
                     _ => libc::SECCOMP_RET_TRAP,
                 };
                 assert_eq!(evaluate(&program, Abi::Native, number, 0), expected, "{gap} {number}");
-                assert_eq!(evaluate(&program, Abi::COMPAT, number, 0), libc::SECCOMP_RET_KILL_PROCESS);
+                assert_eq!(
+                    evaluate(&program, Abi::COMPAT, number, 0),
+                    libc::SECCOMP_RET_KILL_PROCESS
+                );
             }
         }
     }

@@ -18,7 +18,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use seccompiler::{BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition};
+use seccompiler::{
+    BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition,
+};
 
 use self::{abi::Abi, bpf::CallSet};
 use crate::{Error, Seccomp, Security, sys};
@@ -42,7 +44,10 @@ const DENIED_FAMILIES: [u64; 2] = [38, 40];
 /// # Errors
 ///
 /// Fails if the profile cannot be read or compiled.
-pub fn filters(security: &Security, capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>, Error> {
+pub fn filters(
+    security: &Security,
+    capabilities: &BTreeSet<&'static str>,
+) -> Result<Arc<Vec<BpfProgram>>, Error> {
     match &security.seccomp {
         _ if security.privileged => Ok(Arc::default()),
         Seccomp::Unconfined => Ok(Arc::default()),
@@ -54,11 +59,16 @@ pub fn filters(security: &Security, capabilities: &BTreeSet<&'static str>) -> Re
 type FilterCache = Vec<(BTreeSet<&'static str>, Arc<Vec<BpfProgram>>)>;
 
 /// Returns the default filters, cached for this process and its forks.
-fn cached_default_filters(capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>, Error> {
+fn cached_default_filters(
+    capabilities: &BTreeSet<&'static str>,
+) -> Result<Arc<Vec<BpfProgram>>, Error> {
     static COMPILED: Mutex<FilterCache> = Mutex::new(Vec::new());
     // Only these capabilities affect the filter.
-    let relevant: BTreeSet<&'static str> =
-        allowlist::BY_CAPABILITY.iter().map(|(name, _)| *name).filter(|name| capabilities.contains(name)).collect();
+    let relevant: BTreeSet<&'static str> = allowlist::BY_CAPABILITY
+        .iter()
+        .map(|(name, _)| *name)
+        .filter(|name| capabilities.contains(name))
+        .collect();
     let mut compiled = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some((_, filters)) = compiled.iter().find(|(key, _)| *key == relevant) {
         return Ok(filters.clone());
@@ -96,26 +106,53 @@ pub fn install(program: &BpfProgram) -> io::Result<Option<OwnedFd>> {
 }
 
 fn default_filter(capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, Error> {
-    let sections = [Abi::Native, Abi::COMPAT].into_iter().map(|abi| Ok((abi, compile_section(abi, capabilities)?)));
+    let sections = [Abi::Native, Abi::COMPAT]
+        .into_iter()
+        .map(|abi| Ok((abi, compile_section(abi, capabilities)?)));
     let sections: Result<_, BackendError> = sections.collect();
-    sections.map(bpf::link).map_err(|error| Error::Failed(format!("compile the seccomp filter: {error}")))
+    sections
+        .map(bpf::link)
+        .map_err(|error| Error::Failed(format!("compile the seccomp filter: {error}")))
 }
 
-fn compile_section(abi: Abi, capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, BackendError> {
+fn compile_section(
+    abi: Abi,
+    capabilities: &BTreeSet<&'static str>,
+) -> Result<BpfProgram, BackendError> {
     let mut calls = CallSet::default();
-    let mut allow = |name: &str, conditions| abi.number(name).map_or(Ok(()), |number| calls.add(number, conditions));
-    let granted = allowlist::BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability)).map(|(_, names)| names);
+    let mut allow = |name: &str, conditions| {
+        abi.number(name).map_or(Ok(()), |number| calls.add(number, conditions))
+    };
+    let granted = allowlist::BY_CAPABILITY
+        .iter()
+        .filter(|(capability, _)| capabilities.contains(capability))
+        .map(|(_, names)| names);
     for name in allowlist::ALWAYS.iter().chain(granted).flat_map(|names| names.split_whitespace()) {
         allow(name, Vec::new())?;
     }
     // These calls use only the low half of the register, so the high half must not affect a match.
-    let first = |operator, value| SeccompCondition::new(0, SeccompCmpArgLen::Dword, operator, value);
+    let first =
+        |operator, value| SeccompCondition::new(0, SeccompCmpArgLen::Dword, operator, value);
     let without = |bits| first(SeccompCmpOp::MaskedEq(bits), 0);
     allow("personality", vec![without(!PERSONALITY_FLAGS)?])?;
     allow("personality", vec![first(SeccompCmpOp::Eq, PERSONALITY_QUERY)?])?;
-    allow("socket", DENIED_FAMILIES.into_iter().map(|family| first(SeccompCmpOp::Ne, family)).collect::<Result<_, _>>()?)?;
+    allow(
+        "socket",
+        DENIED_FAMILIES
+            .into_iter()
+            .map(|family| first(SeccompCmpOp::Ne, family))
+            .collect::<Result<_, _>>()?,
+    )?;
     allow("clone", vec![without(CLONE_NAMESPACES)?])?;
-    allow("unshare", vec![SeccompCondition::new(0, SeccompCmpArgLen::Qword, SeccompCmpOp::MaskedEq(!UNSHARE_FLAGS), 0)?])?;
+    allow(
+        "unshare",
+        vec![SeccompCondition::new(
+            0,
+            SeccompCmpArgLen::Qword,
+            SeccompCmpOp::MaskedEq(!UNSHARE_FLAGS),
+            0,
+        )?],
+    )?;
 
     // Two calls keep their arguments in memory, which a filter cannot read.
     let mut section = Vec::new();
@@ -123,17 +160,26 @@ fn compile_section(abi: Abi, capabilities: &BTreeSet<&'static str>) -> Result<Bp
         section.extend(bpf::intercept(clone3, None, bpf::RETURN_ENOSYS));
     }
     if let Some(socketcall) = abi.number("socketcall") {
-        section.extend(bpf::intercept(socketcall, Some(SOCKETCALL_SOCKET), libc::SECCOMP_RET_USER_NOTIF));
+        section.extend(bpf::intercept(
+            socketcall,
+            Some(SOCKETCALL_SOCKET),
+            libc::SECCOMP_RET_USER_NOTIF,
+        ));
     }
-    section.extend(calls.compile(SeccompAction::Allow, SeccompAction::Errno(libc::EPERM as u32), allowlist::NEWEST)?);
+    section.extend(calls.compile(
+        SeccompAction::Allow,
+        SeccompAction::Errno(libc::EPERM as u32),
+        allowlist::NEWEST,
+    )?);
     Ok(section)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use bpf::{RETURN_ENOSYS, evaluate};
+
+    use super::*;
 
     const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
     const DENY: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
@@ -145,7 +191,11 @@ mod tests {
         let rows = [
             ("read execve futex ptrace seccomp fchmodat2 mseal mbind", 0, [ALLOW, ALLOW]),
             ("mount setns bpf perf_event_open pivot_root", 0, [DENY, ALLOW]),
-            ("kexec_load init_module reboot keyctl add_key userfaultfd io_uring_setup", 0, [DENY, DENY]),
+            (
+                "kexec_load init_module reboot keyctl add_key userfaultfd io_uring_setup",
+                0,
+                [DENY, DENY],
+            ),
             ("open_by_handle_at swapon settimeofday", 0, [DENY, DENY]),
             ("clone unshare", libc::CLONE_FS as u64, [ALLOW, ALLOW]),
             ("clone unshare", libc::CLONE_NEWUSER as u64, [DENY, ALLOW]),
@@ -161,12 +211,19 @@ mod tests {
             ("socket", (1 << 32) | 38, [DENY, DENY]),
         ];
         for abi in ABIS {
-            let filters = [BTreeSet::new(), BTreeSet::from(["SYS_ADMIN"])]
-                .map(|capabilities| bpf::link(vec![(abi, compile_section(abi, &capabilities).unwrap())]));
-            let run = |number, argument| filters.each_ref().map(|filter| evaluate(filter, abi, number, argument));
+            let filters = [BTreeSet::new(), BTreeSet::from(["SYS_ADMIN"])].map(|capabilities| {
+                bpf::link(vec![(abi, compile_section(abi, &capabilities).unwrap())])
+            });
+            let run = |number, argument| {
+                filters.each_ref().map(|filter| evaluate(filter, abi, number, argument))
+            };
             for (names, argument, expected) in rows {
                 for name in names.split(' ') {
-                    assert_eq!(run(abi.number(name).unwrap(), argument), expected, "{abi:?} {name}({argument:#x})");
+                    assert_eq!(
+                        run(abi.number(name).unwrap(), argument),
+                        expected,
+                        "{abi:?} {name}({argument:#x})"
+                    );
                 }
             }
             assert_eq!(run(allowlist::NEWEST + 1, 0), [RETURN_ENOSYS; 2]);
@@ -180,7 +237,8 @@ mod tests {
     #[test]
     #[cfg(target_arch = "x86_64")]
     fn every_name_in_the_table_exists() {
-        let lists = allowlist::ALWAYS.iter().chain(allowlist::BY_CAPABILITY.iter().map(|(_, names)| names));
+        let lists =
+            allowlist::ALWAYS.iter().chain(allowlist::BY_CAPABILITY.iter().map(|(_, names)| names));
         for name in lists.flat_map(|names| names.split_whitespace()) {
             assert!(ABIS.iter().any(|abi| abi.number(name).is_some()), "{name}");
         }
@@ -190,6 +248,9 @@ mod tests {
     fn caches_filters_by_relevant_capabilities() {
         let plain = cached_default_filters(&BTreeSet::from(["CHOWN"])).unwrap();
         assert!(Arc::ptr_eq(&plain, &cached_default_filters(&BTreeSet::from(["KILL"])).unwrap()));
-        assert!(!Arc::ptr_eq(&plain, &cached_default_filters(&BTreeSet::from(["SYS_ADMIN", "SYS_PTRACE"])).unwrap()));
+        assert!(!Arc::ptr_eq(
+            &plain,
+            &cached_default_filters(&BTreeSet::from(["SYS_ADMIN", "SYS_PTRACE"])).unwrap()
+        ));
     }
 }

@@ -35,7 +35,9 @@ fn run_socket(tracee: &mut Tracee) -> nix::Result<()> {
     let stop = tracee.wait()?;
     let mut original = tracee.registers()?;
     let call = (original.orig_rax, original.rbx as u32, original.rax as i32);
-    if stop != INTERRUPT_STOP || call != (Sysno::socketcall as u64, super::SOCKETCALL_SOCKET, ERESTARTSYS) {
+    if stop != INTERRUPT_STOP
+        || call != (Sysno::socketcall as u64, super::SOCKETCALL_SOCKET, ERESTARTSYS)
+    {
         // A signal came first. If the call is restarted, it notifies again.
         return Ok(());
     }
@@ -47,7 +49,13 @@ fn run_socket(tracee: &mut Tracee) -> nix::Result<()> {
     let (family, kind, protocol) = (first & 0xffff_ffff, first >> 32, second >> 32);
     // No signal handler may see the substituted registers.
     let mask = tracee.replace_signal_mask(u64::MAX)?;
-    tracee.set_registers(user_regs_struct { orig_rax: Sysno::socket as u64, rbx: family, rcx: kind, rdx: protocol, ..original })?;
+    tracee.set_registers(user_regs_struct {
+        orig_rax: Sysno::socket as u64,
+        rbx: family,
+        rcx: kind,
+        rdx: protocol,
+        ..original
+    })?;
     // SIGSTOP can still intervene before entry; the original call is then restarted.
     if tracee.run_to_syscall()? == SYSCALL_STOP {
         tracee.run_to_syscall()?;

@@ -89,7 +89,8 @@ impl AttachServer {
         let step = || format!("listen in {}", directory.display());
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = open(directory, flags, Mode::empty()).context(step)?;
-        let listener = UnixListener::bind(records::attach_socket(directory.as_fd())).context(step)?;
+        let listener =
+            UnixListener::bind(records::attach_socket(directory.as_fd())).context(step)?;
         listener.set_nonblocking(true).context(step)?;
         let input = Input { writer: None, pending: Vec::new(), once: false, closing: false };
         Ok(AttachServer { listener, clients: Vec::new(), input, terminal: None })
@@ -105,7 +106,8 @@ impl AttachServer {
 
     /// Returns the fds to poll. Pass the ready ones to [`Self::serve`] in this order.
     pub fn sources(&self) -> Vec<(Source, PollFd<'_>)> {
-        let mut sources = vec![(Source::Listener, PollFd::new(self.listener.as_fd(), PollFlags::POLLIN))];
+        let mut sources =
+            vec![(Source::Listener, PollFd::new(self.listener.as_fd(), PollFlags::POLLIN))];
         if let Some(input) = self.input.writer.as_ref().filter(|_| !self.input.pending.is_empty()) {
             sources.push((Source::Input, PollFd::new(input.as_fd(), PollFlags::POLLOUT)));
         }
@@ -130,8 +132,16 @@ impl AttachServer {
     /// Returns the time until the next stalled client must be disconnected.
     pub fn timeout(&self) -> PollTimeout {
         let now = clock::instant();
-        let stalled_since = self.clients.iter().filter(|client| client.is_full()).filter_map(|client| client.stalled_since);
-        let remaining = stalled_since.map(|since| Duration::from_secs(STALL_SECONDS).saturating_sub(now.duration_since(since))).min();
+        let stalled_since = self
+            .clients
+            .iter()
+            .filter(|client| client.is_full())
+            .filter_map(|client| client.stalled_since);
+        let remaining = stalled_since
+            .map(|since| {
+                Duration::from_secs(STALL_SECONDS).saturating_sub(now.duration_since(since))
+            })
+            .min();
         remaining.map_or(PollTimeout::NONE, poll_timeout)
     }
 
@@ -148,7 +158,10 @@ impl AttachServer {
         let now = clock::instant();
         for client in &mut self.clients {
             client.write(now);
-            let timed_out = client.is_full() && client.stalled_since.is_some_and(|since| now.duration_since(since).as_secs() >= STALL_SECONDS);
+            let timed_out = client.is_full()
+                && client
+                    .stalled_since
+                    .is_some_and(|since| now.duration_since(since).as_secs() >= STALL_SECONDS);
             client.disconnected |= timed_out;
         }
         let once = self.input.once;
@@ -174,11 +187,20 @@ impl AttachServer {
     }
 
     fn read(&mut self, index: usize) {
-        let Some(client) = self.clients.get_mut(index).filter(|_| self.input.has_capacity()) else { return };
+        let Some(client) = self.clients.get_mut(index).filter(|_| self.input.has_capacity()) else {
+            return;
+        };
         let mut buffer = vec![0; READ_BYTES];
         match client.socket.read(&mut buffer) {
             Ok(count @ 1..) => client.incoming.extend_from_slice(&buffer[..count]),
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => return,
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) =>
+            {
+                return;
+            }
             Ok(0) | Err(_) => client.disconnected = true,
         }
         loop {
@@ -192,7 +214,9 @@ impl AttachServer {
                     client.sends_input = false;
                 }
                 Ok(Some((Kind::Size, content))) => {
-                    if let (Some(terminal), Some((columns, rows))) = (&self.terminal, attach_frames::parse_size(&content)) {
+                    if let (Some(terminal), Some((columns, rows))) =
+                        (&self.terminal, attach_frames::parse_size(&content))
+                    {
                         let _ = super::terminal::resize(terminal.as_fd(), columns, rows);
                     }
                 }
@@ -225,9 +249,16 @@ impl AttachServer {
                 client.write(now);
             }
             self.clients.retain(|client| !client.disconnected && !client.outgoing.is_empty());
-            let mut fds: Vec<_> = self.clients.iter().map(|client| PollFd::new(client.socket.as_fd(), PollFlags::POLLOUT)).collect();
+            let mut fds: Vec<_> = self
+                .clients
+                .iter()
+                .map(|client| PollFd::new(client.socket.as_fd(), PollFlags::POLLOUT))
+                .collect();
             let remaining = deadline.duration_since(now);
-            if fds.is_empty() || remaining.is_zero() || poll(&mut fds, poll_timeout(remaining)).is_err() {
+            if fds.is_empty()
+                || remaining.is_zero()
+                || poll(&mut fds, poll_timeout(remaining)).is_err()
+            {
                 return;
             }
         }

@@ -14,7 +14,8 @@ use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
 
 use crate::log_rotation::{MAX_FILE_BYTES, rotate};
 
-/// A line above this many bytes is cut into partial records (16 KiB, as the CRI implementations do).
+/// A line above this many bytes is cut into partial records (16 KiB, as the CRI implementations
+/// do).
 pub const MAX_RECORD_BYTES: usize = 16 * 1024;
 
 /// The log file of one container.
@@ -61,7 +62,16 @@ impl LogFile {
         let file = append_to(path)?;
         let size = file.metadata()?.len();
         let buffer = Vec::with_capacity(2 * MAX_RECORD_BYTES);
-        Ok(LogFile { path: path.to_owned(), file, buffer, size, is_torn: false, max_bytes, retry_rotation_at: 0, last_timestamp: Timestamp::MIN })
+        Ok(LogFile {
+            path: path.to_owned(),
+            file,
+            buffer,
+            size,
+            is_torn: false,
+            max_bytes,
+            retry_rotation_at: 0,
+            last_timestamp: Timestamp::MIN,
+        })
     }
 
     /// Writes the buffered records, rotating first if needed.
@@ -75,7 +85,11 @@ impl LogFile {
             return Ok(());
         }
         let new_size = self.size + self.buffer.len() as u64;
-        if self.size > 0 && !self.is_torn && new_size > self.max_bytes && new_size > self.retry_rotation_at {
+        if self.size > 0
+            && !self.is_torn
+            && new_size > self.max_bytes
+            && new_size > self.retry_rotation_at
+        {
             match rotate(&self.path) {
                 Ok(file) => (self.file, self.size, self.retry_rotation_at) = (file, 0, 0),
                 // An oversized file is better than lost output.
@@ -86,14 +100,18 @@ impl LogFile {
             }
         }
         while !self.buffer.is_empty() {
-            match self.file.write(&self.buffer).and_then(|count| if count > 0 { Ok(count) } else { Err(io::ErrorKind::WriteZero.into()) }) {
+            match self.file.write(&self.buffer).and_then(|count| {
+                if count > 0 { Ok(count) } else { Err(io::ErrorKind::WriteZero.into()) }
+            }) {
                 Ok(count) => {
-                    (self.size, self.is_torn) = (self.size + count as u64, self.buffer[count - 1] != b'\n');
+                    (self.size, self.is_torn) =
+                        (self.size + count as u64, self.buffer[count - 1] != b'\n');
                     self.buffer.drain(..count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    let end = self.buffer.iter().position(|byte| *byte == b'\n').filter(|_| self.is_torn);
+                    let end =
+                        self.buffer.iter().position(|byte| *byte == b'\n').filter(|_| self.is_torn);
                     self.buffer.truncate(end.map_or(0, |end| end + 1));
                     return Err(error);
                 }
@@ -106,7 +124,8 @@ impl LogFile {
     /// the same one.
     fn record(&mut self, now: Timestamp, stream: &str, complete: bool, line: &[u8]) {
         let next = self.last_timestamp.checked_add(SignedDuration::from_nanos(1)).unwrap_or(now);
-        self.last_timestamp = if now < next && next.duration_since(now) < CLOCK_STEP_THRESHOLD { next } else { now };
+        self.last_timestamp =
+            if now < next && next.duration_since(now) < CLOCK_STEP_THRESHOLD { next } else { now };
         // Writing to a Vec cannot fail.
         let _ = TIMESTAMP_FORMAT.print_timestamp(&self.last_timestamp, &mut self.buffer);
         for text in [" ", stream, if complete { " F " } else { " P " }] {
@@ -167,8 +186,9 @@ impl Stream {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
     use std::fs;
+
+    use super::*;
 
     fn write_chunks(chunks: &[&[u8]]) -> Vec<(char, usize)> {
         let directory = tempfile::tempdir().unwrap();
@@ -183,7 +203,9 @@ mod tests {
         log.flush().unwrap();
         let text = std::fs::read_to_string(path).unwrap();
         let records = text.lines().enumerate().map(|(number, line)| {
-            let rest = line.strip_prefix(&format!("1970-01-01T00:00:00.{number:09}Z stdout ")).expect("timestamps should be unique");
+            let rest = line
+                .strip_prefix(&format!("1970-01-01T00:00:00.{number:09}Z stdout "))
+                .expect("timestamps should be unique");
             (rest.chars().next().unwrap(), rest.len() - 2)
         });
         records.collect()
@@ -204,15 +226,20 @@ mod tests {
                 log = LogFile::open_with(&path, 200).unwrap();
             }
         }
-        let mut names: Vec<String> =
-            fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let mut names: Vec<String> = fs::read_dir(directory.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
         names.sort();
         assert_eq!(names, ["0.log", "0.log.11", "0.log.12", "0.log.13", "0.log.14"]);
         let mut text = String::new();
         for name in names[1..].iter().chain(&names[..1]) {
             let content = fs::read_to_string(directory.path().join(name)).unwrap();
             assert!(content.len() <= 200 && content.ends_with('\n'), "{name}");
-            text += &content.lines().map(|line| format!("{}\n", line.splitn(4, ' ').nth(3).unwrap())).collect::<String>();
+            text += &content
+                .lines()
+                .map(|line| format!("{}\n", line.splitn(4, ' ').nth(3).unwrap()))
+                .collect::<String>();
         }
         let kept = text.lines().count();
         assert_eq!(text, (60 - kept..60).map(line).collect::<String>());
@@ -229,7 +256,8 @@ mod tests {
         log.file = OwnedFd::from(disk).into();
         let (line, mut text) = ("x".repeat(1000), Vec::new());
         for _ in 0..2 {
-            (0..4000).for_each(|_| log.record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes()));
+            (0..4000)
+                .for_each(|_| log.record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes()));
             assert!(log.flush().is_err());
         }
         let _ = content.read_to_end(&mut text);
@@ -238,7 +266,12 @@ mod tests {
         log.flush().unwrap();
         let _ = content.read_to_end(&mut text);
         assert_eq!(log.size, text.len() as u64);
-        assert!(str::from_utf8(&text).unwrap().lines().all(|record| record.splitn(4, ' ').nth(3) == Some(&line)));
+        assert!(
+            str::from_utf8(&text)
+                .unwrap()
+                .lines()
+                .all(|record| record.splitn(4, ' ').nth(3) == Some(&line))
+        );
     }
 
     #[test]
@@ -251,7 +284,10 @@ mod tests {
             log.record(timestamp(now), "stdout", true, b"");
             timestamps.push(log.last_timestamp.as_nanosecond());
         }
-        assert_eq!(timestamps, [10_000_000_000, 10_000_000_001, 10_000_000_002, 10_000_000_007, 5_000_000_000]);
+        assert_eq!(
+            timestamps,
+            [10_000_000_000, 10_000_000_001, 10_000_000_002, 10_000_000_007, 5_000_000_000]
+        );
     }
 
     #[test]

@@ -52,13 +52,23 @@ pub fn pair(spec: &ContainerSpec) -> Result<(ShimStdio, ChildStdio), Error> {
     let step = || "create a pipe".into();
     if spec.tty {
         let (shim_end, child_end) = UnixStream::pair().context(step)?;
-        return Ok((ShimStdio::Terminal { reads_input: spec.stdin, socket: shim_end }, ChildStdio::Terminal(child_end)));
+        return Ok((
+            ShimStdio::Terminal { reads_input: spec.stdin, socket: shim_end },
+            ChildStdio::Terminal(child_end),
+        ));
     }
     let pipe = || nix::unistd::pipe2(OFlag::O_CLOEXEC).context(step);
-    let (stdin_end, stdin) = if spec.stdin { pipe().map(|(read, write)| (Some(read), Some(write)))? } else { (None, None) };
+    let (stdin_end, stdin) = if spec.stdin {
+        pipe().map(|(read, write)| (Some(read), Some(write)))?
+    } else {
+        (None, None)
+    };
     let (stdout, stdout_end) = pipe()?;
     let (stderr, stderr_end) = pipe()?;
-    Ok((ShimStdio::Pipes { stdin, stdout, stderr }, ChildStdio::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end }))
+    Ok((
+        ShimStdio::Pipes { stdin, stdout, stderr },
+        ChildStdio::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end },
+    ))
 }
 
 impl ChildStdio {
@@ -69,7 +79,9 @@ impl ChildStdio {
     /// Fails if the PTY cannot be allocated or `dup2` fails.
     pub fn install(&self) -> Result<InstalledStdio, Error> {
         match self {
-            ChildStdio::Pipes { stdin, stdout, stderr } => InstalledStdio::pipes(stdin.as_ref(), stdout, stderr),
+            ChildStdio::Pipes { stdin, stdout, stderr } => {
+                InstalledStdio::pipes(stdin.as_ref(), stdout, stderr)
+            }
             ChildStdio::Terminal(shim) => InstalledStdio::terminal(shim),
         }
     }
@@ -87,7 +99,11 @@ impl InstalledStdio {
     /// # Errors
     ///
     /// Fails if an fd cannot be opened or duplicated.
-    pub fn pipes(stdin: Option<&OwnedFd>, stdout: &OwnedFd, stderr: &OwnedFd) -> Result<Self, Error> {
+    pub fn pipes(
+        stdin: Option<&OwnedFd>,
+        stdout: &OwnedFd,
+        stderr: &OwnedFd,
+    ) -> Result<Self, Error> {
         let step = || "set standard input and output".into();
         match stdin {
             Some(stdin) => run::redirect_fd(stdin, 0).context(step)?,
@@ -105,8 +121,11 @@ impl InstalledStdio {
     /// Fails if the PTY cannot be allocated or sent.
     pub fn terminal(socket: &UnixStream) -> Result<Self, Error> {
         let (master, slave) = terminal::open_controlling()?;
-        control::send_descriptors(socket.as_raw_fd(), &[master.as_raw_fd()]).context(|| "send the PTY master".into())?;
-        (0..3).try_for_each(|fd| run::redirect_fd(&slave, fd)).context(|| "connect the terminal".into())?;
+        control::send_descriptors(socket.as_raw_fd(), &[master.as_raw_fd()])
+            .context(|| "send the PTY master".into())?;
+        (0..3)
+            .try_for_each(|fd| run::redirect_fd(&slave, fd))
+            .context(|| "connect the terminal".into())?;
         Ok(InstalledStdio { has_stdin: true })
     }
 
@@ -117,7 +136,8 @@ impl InstalledStdio {
     /// Fails if `fchown` fails.
     pub fn chown(&self, uid: u32) -> nix::Result<()> {
         let first = if self.has_stdin { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
-        (first..=libc::STDERR_FILENO).try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), None))
+        (first..=libc::STDERR_FILENO)
+            .try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), None))
     }
 }
 
@@ -134,12 +154,18 @@ impl ShimStdio {
                 for end in stdin.iter().chain([&stdout, &stderr]) {
                     set_nonblocking(end.as_fd())?;
                 }
-                let outputs = vec![(File::from(stdout), Kind::Stdout), (File::from(stderr), Kind::Stderr)];
+                let outputs =
+                    vec![(File::from(stdout), Kind::Stdout), (File::from(stderr), Kind::Stderr)];
                 Ok(ConnectedStdio { input: stdin.map(File::from), outputs, terminal: None })
             }
             ShimStdio::Terminal { reads_input, socket } => {
-                let received = control::receive_descriptors(&socket).context(|| "receive the PTY master".into())?.pop();
-                let master = File::from(received.ok_or_else(|| Error::Failed("the init process did not send a PTY".into()))?);
+                let received = control::receive_descriptors(&socket)
+                    .context(|| "receive the PTY master".into())?
+                    .pop();
+                let master =
+                    File::from(received.ok_or_else(|| {
+                        Error::Failed("the init process did not send a PTY".into())
+                    })?);
                 set_nonblocking(master.as_fd())?;
                 Ok(ConnectedStdio {
                     input: if reads_input { Some(master.try_clone().context(step)?) } else { None },
@@ -165,5 +191,7 @@ fn null_stdin() -> io::Result<OwnedFd> {
 }
 
 fn set_nonblocking(fd: BorrowedFd<'_>) -> Result<(), Error> {
-    fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map(drop).context(|| "prepare the streams".into())
+    fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))
+        .map(drop)
+        .context(|| "prepare the streams".into())
 }

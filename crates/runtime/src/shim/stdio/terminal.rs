@@ -34,7 +34,8 @@ pub fn set_default_term(environment: &mut Vec<(String, String)>) {
 ///
 /// Fails if `/dev/ptmx` is not the expected device or an ioctl fails.
 pub fn open_controlling() -> Result<(OwnedFd, OwnedFd), Error> {
-    let master = safe_path::open_device("/dev/ptmx", PTMX, OFlag::O_RDWR).context(|| "open a terminal".into())?;
+    let master = safe_path::open_device("/dev/ptmx", PTMX, OFlag::O_RDWR)
+        .context(|| "open a terminal".into())?;
     pty::unlockpt(&master).context(|| "unlock a terminal".into())?;
     // This avoids resolving a path that the container controls.
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
@@ -49,5 +50,8 @@ pub fn open_controlling() -> Result<(OwnedFd, OwnedFd), Error> {
 ///
 /// Fails if the fd is not a terminal.
 pub fn resize(terminal: BorrowedFd<'_>, columns: u16, rows: u16) -> io::Result<()> {
-    Ok(tcsetwinsize(terminal, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })?)
+    Ok(tcsetwinsize(
+        terminal,
+        Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 },
+    )?)
 }

@@ -4,25 +4,38 @@
 //! acknowledged. Relaxed writes are published before their sync, but only at durably reserved
 //! revisions, which a crash cannot cause to be reused.
 
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        mpsc::{Receiver, RecvTimeoutError},
+    },
+    time::Duration,
+};
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::group_commit::GroupCommit;
-use super::staging::{StagedGroup, Staging};
-use crate::embedded::group_sizes::GroupSizes;
-use crate::embedded::options::{
-    CHECKPOINT_BYTES, EmbeddedOptions, MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, MAX_UNSYNCED_CHANGES, RESERVED_REVISIONS,
+use super::{
+    group_commit::GroupCommit,
+    staging::{StagedGroup, Staging},
 };
-use crate::embedded::outage::{FailureFlag, OutageReporter};
-use crate::embedded::sqlite::checkpoint::CheckpointHandle;
-use crate::embedded::sqlite::database::{Database, WriteGroup};
-use crate::error::Error;
-use crate::memory::SharedCache;
-use crate::model::{Committed, Op, Revision, Transaction};
-use crate::record::RecordedChange;
+use crate::{
+    embedded::{
+        group_sizes::GroupSizes,
+        options::{
+            CHECKPOINT_BYTES, EmbeddedOptions, MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS,
+            MAX_UNSYNCED_CHANGES, RELAXED_SYNC_DELAY, RESERVED_REVISIONS,
+        },
+        outage::{FailureFlag, OutageReporter},
+        sqlite::{
+            checkpoint::CheckpointHandle,
+            database::{Database, WriteGroup},
+        },
+    },
+    error::Error,
+    memory::SharedCache,
+    model::{Committed, Op, Revision, Transaction},
+    record::RecordedChange,
+};
 
 /// The number of obsolete rows to accumulate before deleting them.
 const DELETE_BATCH_ROWS: usize = 512;
@@ -197,7 +210,9 @@ impl Committer {
         }
         // Obsolete rows are deleted with the next write. A full batch here means that the last
         // write failed.
-        if self.obsolete_rows.len() < DELETE_BATCH_ROWS && self.memory.read().needs_pruning(&self.options.history_limits(), now) {
+        if self.obsolete_rows.len() < DELETE_BATCH_ROWS
+            && self.memory.read().needs_pruning(&self.options.history_limits(), now)
+        {
             return Some(Self::prune_history);
         }
         self.may_vacuum.then_some(Self::vacuum)
@@ -210,7 +225,12 @@ impl Committer {
     }
 
     /// Collects queued commits up to the group limits. Stops at any other request and returns it.
-    fn collect_group(&mut self, first: Option<Request>, queue: &Receiver<Request>, commits: &mut Vec<PendingCommit>) -> Option<Request> {
+    fn collect_group(
+        &mut self,
+        first: Option<Request>,
+        queue: &Receiver<Request>,
+        commits: &mut Vec<PendingCommit>,
+    ) -> Option<Request> {
         if first.is_none() {
             self.sync_unsynced();
         }
@@ -235,7 +255,8 @@ impl Committer {
     }
 
     fn commit(&mut self, commits: Vec<PendingCommit>) {
-        let (relaxed, strict): (Vec<PendingCommit>, Vec<PendingCommit>) = commits.into_iter().partition(|commit| commit.transaction.relaxed);
+        let (relaxed, strict): (Vec<PendingCommit>, Vec<PendingCommit>) =
+            commits.into_iter().partition(|commit| commit.transaction.relaxed);
         let mut waiting = strict;
         let has_relaxed = !relaxed.is_empty();
         if has_relaxed {
@@ -310,19 +331,31 @@ impl Committer {
     }
 
     fn evict(&mut self) {
-        let (now, synced) = (self.now(), self.unsynced.first().map_or(self.next_row, |recorded| recorded.row));
+        let (now, synced) =
+            (self.now(), self.unsynced.first().map_or(self.next_row, |recorded| recorded.row));
         let obsolete = self.memory.write().evict(&self.options.history_limits(), now, synced);
         self.obsolete_rows.extend(obsolete);
     }
 
     /// Makes `changes` durable, together with all relaxed changes published so far.
-    fn write(&mut self, changes: &[RecordedChange], newest: Revision, reserve: bool) -> Result<(), Error> {
-        let reserved = (reserve && self.reserved < newest + RESERVED_REVISIONS / 2).then_some(newest + RESERVED_REVISIONS);
+    fn write(
+        &mut self,
+        changes: &[RecordedChange],
+        newest: Revision,
+        reserve: bool,
+    ) -> Result<(), Error> {
+        let reserved = (reserve && self.reserved < newest + RESERVED_REVISIONS / 2)
+            .then_some(newest + RESERVED_REVISIONS);
         let delete = self.obsolete_rows.len() >= DELETE_BATCH_ROWS;
         self.write_group(changes, delete, reserved)
     }
 
-    fn write_group(&mut self, changes: &[RecordedChange], delete: bool, reserved: Option<Revision>) -> Result<(), Error> {
+    fn write_group(
+        &mut self,
+        changes: &[RecordedChange],
+        delete: bool,
+        reserved: Option<Revision>,
+    ) -> Result<(), Error> {
         if delete {
             // Sort to touch each page once, because the pages do not all fit in SQLite's cache.
             self.obsolete_rows.sort_unstable();
@@ -337,11 +370,15 @@ impl Committer {
         if group.is_empty() {
             return Ok(());
         }
-        let bytes = all().map(recorded_bytes).sum::<usize>() + group.obsolete_rows.len() * DELETED_ROW_BYTES;
+        let bytes = all().map(recorded_bytes).sum::<usize>()
+            + group.obsolete_rows.len() * DELETED_ROW_BYTES;
         let result = self.database.write(&group);
         self.outage.record(&result);
         // On a full disk, the WAL may be out of space while the database still has free pages.
-        if result.is_err() && self.now() >= self.next_wal_restart && !self.database.restart_wal().unwrap_or(false) {
+        if result.is_err()
+            && self.now() >= self.next_wal_restart
+            && !self.database.restart_wal().unwrap_or(false)
+        {
             self.next_wal_restart = self.now() + WAL_RESTART_BACKOFF;
         }
         result?;
@@ -357,7 +394,9 @@ impl Committer {
     }
 
     fn sync_overdue(&mut self) {
-        let overdue = self.unsynced_since.is_some_and(|since| self.now().saturating_sub(since) >= RELAXED_SYNC_DELAY);
+        let overdue = self
+            .unsynced_since
+            .is_some_and(|since| self.now().saturating_sub(since) >= RELAXED_SYNC_DELAY);
         if overdue {
             self.sync_unsynced();
         }
@@ -422,7 +461,10 @@ impl Committer {
     }
 
     fn restart_wal(&mut self) {
-        let restarted = self.database.restart_wal().inspect_err(|error| tracing::warn!(%error, "failed to restart the write-ahead log"));
+        let restarted = self
+            .database
+            .restart_wal()
+            .inspect_err(|error| tracing::warn!(%error, "failed to restart the write-ahead log"));
         if !restarted.unwrap_or(false) {
             // The next checkpoint requests another restart.
             self.next_wal_restart = self.now() + WAL_RESTART_BACKOFF;

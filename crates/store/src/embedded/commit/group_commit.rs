@@ -3,12 +3,19 @@
 //! A single writer is not delayed. The idle detector holds no locks, because a busy host can
 //! deschedule it at any point for a long time.
 
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread::{self, Thread};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    thread::{self, Thread},
+};
 
-use thread_priority::{NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy, thread_native_id};
+use thread_priority::{
+    NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
+    set_thread_priority_and_policy, thread_native_id,
+};
 
 use super::group_target::GroupTarget;
 use crate::embedded::options::{MonotonicClock, monotonic_clock};
@@ -45,14 +52,27 @@ impl GroupCommit {
     /// Starts the idle detector and raises the calling thread's priority. A sync wakes the thread
     /// several times for a few microseconds, and each time it would otherwise queue behind the
     /// threads that prepare more writes.
-    pub(super) fn for_this_thread(queued: impl Fn() -> usize + 'static, threshold: Arc<WakeThreshold>) -> Self {
+    pub(super) fn for_this_thread(
+        queued: impl Fn() -> usize + 'static,
+        threshold: Arc<WakeThreshold>,
+    ) -> Self {
         let idle_detector = IdleDetector::start(thread::current()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to start the idle CPU detector; the store will sync more often");
+            tracing::warn!(
+                %error,
+                "failed to start the idle CPU detector; the store will sync more often"
+            );
             IdleDetector::disabled()
         });
         // On Linux this affects only the calling thread. Best effort: it requires CAP_SYS_NICE.
         let _ = rustix::process::nice(-NICE_DECREMENT);
-        GroupCommit { queued: Box::new(queued), threshold, target: GroupTarget::default(), idle_detector, clock: monotonic_clock(), last_group_size: 0 }
+        GroupCommit {
+            queued: Box::new(queued),
+            threshold,
+            target: GroupTarget::default(),
+            idle_detector,
+            clock: monotonic_clock(),
+            last_group_size: 0,
+        }
     }
 
     /// Waits for the group to fill. Call it after receiving the group's first request.
@@ -64,7 +84,10 @@ impl GroupCommit {
         if !is_single_writer && is_below_threshold() {
             self.idle_detector.arm();
             let deadline = (self.clock)() + timeout;
-            while let Some(remaining) = deadline.checked_sub((self.clock)()).filter(|_| is_below_threshold() && self.idle_detector.is_armed()) {
+            while let Some(remaining) = deadline
+                .checked_sub((self.clock)())
+                .filter(|_| is_below_threshold() && self.idle_detector.is_armed())
+            {
                 thread::park_timeout(remaining);
             }
         }
@@ -131,8 +154,7 @@ impl Drop for IdleDetector {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicU32;
-    use std::time::Duration;
+    use std::{sync::atomic::AtomicU32, time::Duration};
 
     use super::*;
     use crate::embedded::options::{SMALL_GROUP_TIMEOUT, SMALL_GROUP_TRANSACTIONS};
@@ -149,7 +171,15 @@ mod tests {
         });
         let idle_detector = IdleDetector { thread: Some(thread::current()), state: Arc::default() };
         let queued = Box::new(move || queued.load(Ordering::Relaxed));
-        GroupCommit { queued, threshold: Arc::default(), target: GroupTarget::default(), idle_detector, clock, last_group_size }.wait();
+        GroupCommit {
+            queued,
+            threshold: Arc::default(),
+            target: GroupTarget::default(),
+            idle_detector,
+            clock,
+            last_group_size,
+        }
+        .wait();
         reads.load(Ordering::Relaxed) as usize
     }
 
@@ -170,10 +200,19 @@ mod tests {
 
     #[test]
     fn idle_cpu_ends_the_wait() {
-        for idle_detector in [IdleDetector::start(thread::current()).expect("failed to spawn the detector"), IdleDetector::disabled()] {
+        for idle_detector in [
+            IdleDetector::start(thread::current()).expect("failed to spawn the detector"),
+            IdleDetector::disabled(),
+        ] {
             let clock = Arc::new(|| Duration::ZERO);
-            let mut group_commit =
-                GroupCommit { queued: Box::new(|| 2), threshold: Arc::default(), target: GroupTarget::default(), idle_detector, clock, last_group_size: 0 };
+            let mut group_commit = GroupCommit {
+                queued: Box::new(|| 2),
+                threshold: Arc::default(),
+                target: GroupTarget::default(),
+                idle_detector,
+                clock,
+                last_group_size: 0,
+            };
             (0..3).for_each(|_| group_commit.wait());
             assert!(!group_commit.idle_detector.is_armed());
         }

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use crate::embedded::options::{
-    LARGE_GROUP_SYNCS, LARGE_GROUP_TIMEOUT, LARGE_GROUP_TRANSACTIONS, MANY_WRITERS, SMALL_GROUP_TIMEOUT, SMALL_GROUP_TRANSACTIONS,
-    SMALL_GROUPS_BETWEEN_TRIALS, TRIAL_SYNCS,
+    LARGE_GROUP_SYNCS, LARGE_GROUP_TIMEOUT, LARGE_GROUP_TRANSACTIONS, MANY_WRITERS,
+    SMALL_GROUP_TIMEOUT, SMALL_GROUP_TRANSACTIONS, SMALL_GROUPS_BETWEEN_TRIALS, TRIAL_SYNCS,
 };
 
 #[derive(Debug, Default)]
@@ -22,7 +22,11 @@ pub(super) struct GroupTarget {
 impl GroupTarget {
     /// Returns the target size of the next group and the maximum time to wait for it.
     pub(super) fn next(&self) -> (usize, Duration) {
-        if self.large_syncs > 0 { (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_TIMEOUT) } else { (SMALL_GROUP_TRANSACTIONS, SMALL_GROUP_TIMEOUT) }
+        if self.large_syncs > 0 {
+            (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_TIMEOUT)
+        } else {
+            (SMALL_GROUP_TRANSACTIONS, SMALL_GROUP_TIMEOUT)
+        }
     }
 
     /// Records the actual size of a group.
@@ -56,10 +60,23 @@ mod tests {
 
     #[test]
     fn targets_large_groups_only_with_many_writers() {
-        let (syncs, target) = (10 * (SMALL_GROUPS_BETWEEN_TRIALS + TRIAL_SYNCS), &mut GroupTarget::default());
-        assert_eq!(count_large_syncs(syncs, target, SMALL_GROUP_TRANSACTIONS - 1), 0, "a few writers");
-        assert_eq!(count_large_syncs(syncs, target, MANY_WRITERS - 1), 10 * TRIAL_SYNCS, "moderate load: periodic trials");
-        assert_eq!(count_large_syncs(syncs, target, MANY_WRITERS), syncs - SMALL_GROUPS_BETWEEN_TRIALS, "many writers: large groups after the first trial");
+        let (syncs, target) =
+            (10 * (SMALL_GROUPS_BETWEEN_TRIALS + TRIAL_SYNCS), &mut GroupTarget::default());
+        assert_eq!(
+            count_large_syncs(syncs, target, SMALL_GROUP_TRANSACTIONS - 1),
+            0,
+            "a few writers"
+        );
+        assert_eq!(
+            count_large_syncs(syncs, target, MANY_WRITERS - 1),
+            10 * TRIAL_SYNCS,
+            "moderate load: periodic trials"
+        );
+        assert_eq!(
+            count_large_syncs(syncs, target, MANY_WRITERS),
+            syncs - SMALL_GROUPS_BETWEEN_TRIALS,
+            "many writers: large groups after the first trial"
+        );
         assert_eq!(count_large_syncs(syncs, target, 2), LARGE_GROUP_SYNCS, "back to a few writers");
     }
 }

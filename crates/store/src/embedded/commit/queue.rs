@@ -2,16 +2,22 @@
 //!
 //! Dropping the commit path syncs and closes the committer.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use std::thread::JoinHandle;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    thread::JoinHandle,
+};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::committer::{Committer, Reply, Request, transaction_bytes};
-use super::group_commit::{WakeThreshold, GroupCommit};
-use crate::embedded::options::{CommitMode, MAX_QUEUED_REQUESTS, SLOT_BYTES};
-use crate::error::Error;
-use crate::model::{Committed, Revision, Transaction};
+use super::{
+    committer::{Committer, Reply, Request, transaction_bytes},
+    group_commit::{GroupCommit, WakeThreshold},
+};
+use crate::{
+    embedded::options::{CommitMode, MAX_QUEUED_REQUESTS, SLOT_BYTES},
+    error::Error,
+    model::{Committed, Revision, Transaction},
+};
 
 pub(crate) enum CommitPath {
     Thread(CommitterThread),
@@ -35,17 +41,32 @@ impl CommitterThread {
         let (thread_slots, thread_threshold) = (Arc::clone(&slots), Arc::clone(&threshold));
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
-            .spawn(move || committer.run(&queue, GroupCommit::for_this_thread(move || queue_length(&thread_slots), thread_threshold)))
+            .spawn(move || {
+                committer.run(
+                    &queue,
+                    GroupCommit::for_this_thread(
+                        move || queue_length(&thread_slots),
+                        thread_threshold,
+                    ),
+                )
+            })
             .map_err(|cause| Error::backend("start the committer", cause))?;
         Ok(CommitterThread { requests, slots, threshold, thread: Some(thread) })
     }
 
-    async fn submit<T>(&self, bytes: usize, request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request) -> Result<T, Error> {
+    async fn submit<T>(
+        &self,
+        bytes: usize,
+        request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request,
+    ) -> Result<T, Error> {
         let slots = (1 + bytes / SLOT_BYTES).min(MAX_QUEUED_REQUESTS) as u32;
-        let slot = Arc::clone(&self.slots).acquire_many_owned(slots).await.map_err(|_| Error::Closed)?;
+        let slot =
+            Arc::clone(&self.slots).acquire_many_owned(slots).await.map_err(|_| Error::Closed)?;
         let (reply, response) = oneshot::channel();
         self.requests.send(request(reply, slot)).map_err(|_| Error::Closed)?;
-        if let Some(committer) = self.thread.as_ref().filter(|_| self.threshold.is_reached(queue_length(&self.slots))) {
+        if let Some(committer) =
+            self.thread.as_ref().filter(|_| self.threshold.is_reached(queue_length(&self.slots)))
+        {
             committer.thread().unpark();
         }
         response.await.map_err(|_| Error::Closed)?
@@ -93,16 +114,30 @@ impl CommitPath {
     pub(crate) async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
         match self {
             CommitPath::Thread(thread) => {
-                thread.submit(transaction_bytes(&transaction), |reply, slot| Request::Commit { transaction, reply, _slot: slot }).await
+                thread
+                    .submit(transaction_bytes(&transaction), |reply, slot| Request::Commit {
+                        transaction,
+                        reply,
+                        _slot: slot,
+                    })
+                    .await
             }
-            CommitPath::Caller(committer) => lock(committer).as_mut().ok_or(Error::Closed)?.commit_now(transaction),
+            CommitPath::Caller(committer) => {
+                lock(committer).as_mut().ok_or(Error::Closed)?.commit_now(transaction)
+            }
         }
     }
 
     pub(crate) async fn compact(&self, revision: Revision) -> Result<(), Error> {
         match self {
-            CommitPath::Thread(thread) => thread.submit(0, |reply, slot| Request::Compact { revision, reply, _slot: slot }).await,
-            CommitPath::Caller(committer) => lock(committer).as_mut().ok_or(Error::Closed)?.compact(revision),
+            CommitPath::Thread(thread) => {
+                thread
+                    .submit(0, |reply, slot| Request::Compact { revision, reply, _slot: slot })
+                    .await
+            }
+            CommitPath::Caller(committer) => {
+                lock(committer).as_mut().ok_or(Error::Closed)?.compact(revision)
+            }
         }
     }
 

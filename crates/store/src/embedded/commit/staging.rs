@@ -3,13 +3,14 @@
 //! Each transaction sees the published state plus the changes staged before it. Staging performs no
 //! I/O and publishes nothing.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use crate::error::Error;
-use crate::memory::Cache;
-use crate::model::{Change, Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys};
-use crate::record::{RecordedChange, StoredEntry};
+use crate::{
+    error::Error,
+    memory::Cache,
+    model::{Change, Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys},
+    record::{RecordedChange, StoredEntry},
+};
 
 /// The outcome of a group: `changes` in order, and the counters after it.
 #[derive(Debug)]
@@ -29,7 +30,11 @@ pub(super) struct Staging<'a> {
 
 impl<'a> Staging<'a> {
     pub(super) fn new(memory: &'a Cache, next_row: i64) -> Self {
-        Staging { memory, touched: BTreeMap::new(), staged: StagedGroup { changes: Vec::new(), revision: memory.newest(), next_row } }
+        Staging {
+            memory,
+            touched: BTreeMap::new(),
+            staged: StagedGroup { changes: Vec::new(), revision: memory.newest(), next_row },
+        }
     }
 
     pub(super) fn finish(self) -> StagedGroup {
@@ -45,7 +50,8 @@ impl<'a> Staging<'a> {
 
     /// Stages a transaction atomically. On error, nothing is staged.
     pub(super) fn apply(&mut self, transaction: &Transaction) -> Result<Committed, Error> {
-        let current: Vec<Option<StoredEntry>> = transaction.ops.iter().map(|op| self.current(op.key()).cloned()).collect();
+        let current: Vec<Option<StoredEntry>> =
+            transaction.ops.iter().map(|op| self.current(op.key()).cloned()).collect();
         let ops = || transaction.ops.iter().zip(current.iter().map(Option::as_ref));
         reject_duplicate_keys(&transaction.ops)?;
         ops().try_for_each(|(op, current)| check_precondition(op, current))?;
@@ -63,13 +69,16 @@ impl<'a> Staging<'a> {
 
     fn record(&mut self, op: &Op, previous: Option<StoredEntry>, revision: Revision) {
         // One shared copy of the key for all its revisions.
-        let key = previous.as_ref().map_or_else(|| op.key().clone(), |stored| stored.entry.key.clone());
+        let key =
+            previous.as_ref().map_or_else(|| op.key().clone(), |stored| stored.entry.key.clone());
         let row = self.staged.next_row;
         let entry = match op {
             Op::Put { value, .. } => Some(Entry {
                 key: key.clone(),
                 value: value.clone(),
-                create_revision: previous.as_ref().map_or(revision, |stored| stored.entry.create_revision),
+                create_revision: previous
+                    .as_ref()
+                    .map_or(revision, |stored| stored.entry.create_revision),
                 mod_revision: revision,
             }),
             Op::Delete { .. } if previous.is_none() => return,
@@ -89,7 +98,11 @@ impl<'a> Staging<'a> {
 
 fn check_precondition(op: &Op, current: Option<&StoredEntry>) -> Result<(), Error> {
     let current = current.map(|stored| &stored.entry);
-    if op.expect().is_met_by(current) { Ok(()) } else { Err(Error::Conflict { key: op.key().clone(), actual: current.cloned() }) }
+    if op.expect().is_met_by(current) {
+        Ok(())
+    } else {
+        Err(Error::Conflict { key: op.key().clone(), actual: current.cloned() })
+    }
 }
 
 fn has_effect(op: &Op, current: Option<&StoredEntry>) -> bool {

@@ -4,18 +4,26 @@
 //! restarts the WAL itself, so the thread asks the committer to do that. It also keeps disk space
 //! reserved past the end of the WAL.
 
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread::JoinHandle;
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    thread::JoinHandle,
+};
 
 use rusqlite::Connection;
 
-use super::database::{PAGE_BYTES, connect};
-use super::wal_reservation::WalReservation;
-use crate::embedded::options::{CHECKPOINTS_BEFORE_RESTART, WAL_RESTART_BYTES};
-use crate::error::Error;
+use super::{
+    database::{PAGE_BYTES, connect},
+    wal_reservation::WalReservation,
+};
+use crate::{
+    embedded::options::{CHECKPOINTS_BEFORE_RESTART, WAL_RESTART_BYTES},
+    error::Error,
+};
 
 /// The committer's handle to the checkpoint thread, which exits when this is dropped.
 #[derive(Debug)]
@@ -25,7 +33,11 @@ pub(crate) struct CheckpointHandle {
     thread: Option<JoinHandle<()>>,
 }
 
-pub(crate) fn start(file: &Path, synced: bool, reservation: Option<WalReservation>) -> Result<CheckpointHandle, Error> {
+pub(crate) fn start(
+    file: &Path,
+    synced: bool,
+    reservation: Option<WalReservation>,
+) -> Result<CheckpointHandle, Error> {
     let worker = CheckpointWorker::open(file, synced, reservation)?;
     // One pending request covers all later ones.
     let (requests, receiver) = sync_channel(1);
@@ -49,17 +61,22 @@ impl CheckpointWorker {
     fn open(file: &Path, synced: bool, reservation: Option<WalReservation>) -> Result<Self, Error> {
         let connection = connect(file, synced)?;
         // Files created by older versions may use a different page size.
-        let page_bytes = connection.pragma_query_value(None, "page_size", |row| row.get(0)).map_or(PAGE_BYTES as u64, i64::cast_unsigned);
+        let page_bytes = connection
+            .pragma_query_value(None, "page_size", |row| row.get(0))
+            .map_or(PAGE_BYTES as u64, i64::cast_unsigned);
         Ok(CheckpointWorker { connection, page_bytes, reservation })
     }
 
     fn run(self, receiver: &Receiver<()>, restart_needed: &AtomicBool) {
         // A failure only lets the WAL grow until the next request.
-        let checkpoint = || self.checkpoint().inspect_err(|error| tracing::warn!(%error, "checkpoint failed"));
+        let checkpoint =
+            || self.checkpoint().inspect_err(|error| tracing::warn!(%error, "checkpoint failed"));
         // A pending restart copies everything itself, and would fail during a concurrent
         // checkpoint.
         for () in receiver.iter().filter(|()| !restart_needed.load(Ordering::Acquire)) {
-            if (0..CHECKPOINTS_BEFORE_RESTART).all(|_| checkpoint().is_ok_and(|wal_bytes| wal_bytes > WAL_RESTART_BYTES)) {
+            if (0..CHECKPOINTS_BEFORE_RESTART)
+                .all(|_| checkpoint().is_ok_and(|wal_bytes| wal_bytes > WAL_RESTART_BYTES))
+            {
                 restart_needed.store(true, Ordering::Release);
             }
         }
@@ -67,9 +84,14 @@ impl CheckpointWorker {
 
     /// Runs a passive checkpoint, which `vfs` also syncs. Returns the WAL size in bytes.
     fn checkpoint(&self) -> Result<u64, Error> {
-        let frames = self.connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| row.get::<_, i64>(1));
+        let frames = self
+            .connection
+            .query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| row.get::<_, i64>(1));
         // The count is negative while the committer restarts the WAL.
-        let frames = u64::try_from(frames.map_err(|cause| Error::backend("checkpoint the write-ahead log", cause))?).unwrap_or(0);
+        let frames = u64::try_from(
+            frames.map_err(|cause| Error::backend("checkpoint the write-ahead log", cause))?,
+        )
+        .unwrap_or(0);
         let wal_bytes = frames.saturating_mul(self.page_bytes);
         if let Some(reservation) = &self.reservation {
             reservation.extend(wal_bytes);
@@ -118,17 +140,30 @@ mod tests {
     fn requests_restart_only_for_large_wal() {
         // (WAL bytes, restart already pending, (checkpointed, restart needed afterwards))
         let (short, long) = (WAL_RESTART_BYTES / 2, WAL_RESTART_BYTES);
-        for (bytes, restart_pending, expected) in [(short, false, (true, false)), (long, false, (true, true)), (long, true, (false, true))] {
+        for (bytes, restart_pending, expected) in [
+            (short, false, (true, false)),
+            (long, false, (true, true)),
+            (long, true, (false, true)),
+        ] {
             let directory = tempfile::tempdir().unwrap();
             let file = directory.path().join("store.db");
             let writer = connect(&file, false).unwrap();
-            writer.execute_batch(&format!("CREATE TABLE filling (bytes BLOB); INSERT INTO filling VALUES (zeroblob({bytes}))")).unwrap();
+            writer
+                .execute_batch(&format!(
+                    "CREATE TABLE filling (bytes BLOB); \
+                 INSERT INTO filling VALUES (zeroblob({bytes}))"
+                ))
+                .unwrap();
             let mut checkpoints = start(&file, true, None).unwrap();
             checkpoints.restart_needed.store(restart_pending, Ordering::Release);
             checkpoints.request();
             checkpoints.requests = None;
             checkpoints.thread.take().unwrap().join().unwrap();
-            assert_eq!((file.metadata().unwrap().len() > bytes, checkpoints.is_restart_needed()), expected, "{bytes}");
+            assert_eq!(
+                (file.metadata().unwrap().len() > bytes, checkpoints.is_restart_needed()),
+                expected,
+                "{bytes}"
+            );
         }
     }
 }

@@ -5,20 +5,26 @@
 //! change in the history, or the previous state of such a change. Historical values are read on
 //! demand by `history_reader`.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
 
-use super::replay::{self, ReplayState};
-use super::vfs;
-use crate::embedded::options::{MAX_REBUILD_BYTES, MAX_UNUSED_BYTES, VACUUM_STEP_BYTES, WAL_LIMIT_BYTES};
-use crate::error::Error;
-use crate::memory::Cache;
-use crate::model::Revision;
-use crate::record::{Gap, ChangeLocation, RecordedChange, StoredEntry};
+use super::{
+    replay::{self, ReplayState},
+    vfs,
+};
+use crate::{
+    embedded::options::{MAX_REBUILD_BYTES, MAX_UNUSED_BYTES, VACUUM_STEP_BYTES, WAL_LIMIT_BYTES},
+    error::Error,
+    memory::Cache,
+    model::Revision,
+    record::{ChangeLocation, Gap, RecordedChange, StoredEntry},
+};
 
 /// The schema version. Files with a higher version are rejected.
 pub(crate) const SCHEMA_VERSION: i64 = 1;
@@ -84,7 +90,10 @@ pub(crate) struct WriteGroup<'a> {
 
 impl WriteGroup<'_> {
     pub(crate) fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.obsolete_rows.is_empty() && self.compacted.is_none() && self.reserved.is_none()
+        self.changes.is_empty()
+            && self.obsolete_rows.is_empty()
+            && self.compacted.is_none()
+            && self.reserved.is_none()
     }
 }
 
@@ -120,7 +129,12 @@ pub(crate) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
 impl Database {
     /// Opens or creates the database. `first_revision` applies only to a new store. The age of the
     /// loaded history is measured from `now`.
-    pub(crate) fn open(file: &Path, first_revision: Revision, now: Duration, synced: bool) -> Result<(Self, LoadedState), Error> {
+    pub(crate) fn open(
+        file: &Path,
+        first_revision: Revision,
+        now: Duration,
+        synced: bool,
+    ) -> Result<(Self, LoadedState), Error> {
         let has_crashed = synced && wal_path(file).exists();
         let connection = connect(file, synced)?;
         let mut database = Database { connection };
@@ -128,7 +142,10 @@ impl Database {
         // After a crash, the tail of the WAL may not have reached the disk, and such a hole would
         // lose all later frames. This is best effort, because the store must open on a full disk.
         if has_crashed && let Err(error) = database.restart_wal() {
-            tracing::warn!(%error, "failed to restart the write-ahead log after an unclean shutdown; appending to it");
+            tracing::warn!(
+                %error,
+                "failed to restart the write-ahead log after an unclean shutdown; appending to it"
+            );
         }
         let context = || format!("read {}", file.display());
         let mut loaded = database.load(now).map_err(|cause| Error::backend(&context(), cause))?;
@@ -137,22 +154,28 @@ impl Database {
     }
 
     fn prepare_schema(&mut self, file: &Path, first_revision: Revision) -> Result<(), Error> {
-        let sqlite_error = |cause: rusqlite::Error| Error::backend(&format!("prepare {}", file.display()), cause);
+        let sqlite_error =
+            |cause: rusqlite::Error| Error::backend(&format!("prepare {}", file.display()), cause);
         let read_pragma = |name| read_pragma(&self.connection, name).map_err(sqlite_error);
         let (version, application) = (read_pragma("user_version")?, read_pragma("application_id")?);
         if version > SCHEMA_VERSION {
             return Err(Error::InvalidFormat(format!(
-                "{} has schema version {version} and was written by a newer piecework; this one supports versions up to {SCHEMA_VERSION}",
+                "{} has schema version {version} and was written by a newer piecework; \
+                 this one supports versions up to {SCHEMA_VERSION}",
                 file.display()
             )));
         }
         if version == SCHEMA_VERSION && application == APPLICATION_ID {
             return Ok(());
         }
-        let tables: i64 = self.connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0)).map_err(sqlite_error)?;
+        let tables: i64 = self
+            .connection
+            .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
+            .map_err(sqlite_error)?;
         if version != 0 || tables != 0 {
             return Err(Error::InvalidFormat(format!(
-                "{} is not a piecework store (application id {application}, schema version {version})",
+                "{} is not a piecework store (application id {application}, schema version \
+                 {version})",
                 file.display()
             )));
         }
@@ -172,22 +195,41 @@ impl Database {
         // Use one transaction, or each of thousands of reads would lock and stat the file.
         let _transaction = self.connection.unchecked_transaction()?;
         let counter = |name: &str| -> rusqlite::Result<Revision> {
-            let value =
-                self.connection.query_row("SELECT value FROM counters WHERE name = ?1", [name], |row| row.get::<_, i64>(0)).optional()?;
+            let value = self
+                .connection
+                .query_row("SELECT value FROM counters WHERE name = ?1", [name], |row| {
+                    row.get::<_, i64>(0)
+                })
+                .optional()?;
             Ok(value.map_or(FIRST_REVISION, i64::cast_unsigned))
         };
         let (compacted, reserved) = (counter("compacted")?, counter("reserved")?);
-        let ReplayState { current, history, newest, last_row } = replay::replay_changes(&self.connection, compacted, now)?;
+        let ReplayState { current, history, newest, last_row } =
+            replay::replay_changes(&self.connection, compacted, now)?;
         let gaps = self.gaps()?;
         let resumed = gaps.last().map_or(0, |gap| gap.resumed);
-        Ok(LoadedState { current, history, next_row: last_row + 1, revision: newest.max(compacted).max(resumed), compacted, reserved, gaps })
+        Ok(LoadedState {
+            current,
+            history,
+            next_row: last_row + 1,
+            revision: newest.max(compacted).max(resumed),
+            compacted,
+            reserved,
+            gaps,
+        })
     }
 
     fn gaps(&self) -> rusqlite::Result<Vec<Gap>> {
         let gap = |row: &Row<'_>| -> rusqlite::Result<Gap> {
-            Ok(Gap { last_known: row.get::<_, i64>(0)?.cast_unsigned(), resumed: row.get::<_, i64>(1)?.cast_unsigned() })
+            Ok(Gap {
+                last_known: row.get::<_, i64>(0)?.cast_unsigned(),
+                resumed: row.get::<_, i64>(1)?.cast_unsigned(),
+            })
         };
-        self.connection.prepare("SELECT last_known, resumed FROM gaps ORDER BY last_known")?.query_map([], gap)?.collect()
+        self.connection
+            .prepare("SELECT last_known, resumed FROM gaps ORDER BY last_known")?
+            .query_map([], gap)?
+            .collect()
     }
 
     /// After a crash, skips the remaining reserved revisions and records them as lost.
@@ -214,26 +256,34 @@ impl Database {
         let mut write = || -> rusqlite::Result<()> {
             let transaction = self.connection.transaction()?;
             {
-                let mut insert = transaction
-                    .prepare_cached("INSERT INTO changes (row, revision, key, create_revision, value) VALUES (?1, ?2, ?3, ?4, ?5)")?;
+                let mut insert = transaction.prepare_cached(
+                    "INSERT INTO changes (row, revision, key, create_revision, \
+                         value) VALUES (?1, ?2, ?3, ?4, ?5)",
+                )?;
                 for recorded in &group.changes {
                     let change = &recorded.change;
                     insert.execute(params![
                         recorded.row,
                         change.revision.cast_signed(),
                         &*change.key,
-                        change.entry.as_ref().map_or(0, |entry| entry.create_revision).cast_signed(),
+                        change
+                            .entry
+                            .as_ref()
+                            .map_or(0, |entry| entry.create_revision)
+                            .cast_signed(),
                         change.entry.as_ref().map(|entry| &entry.value[..]),
                     ])?;
                 }
-                let mut delete = transaction.prepare_cached("DELETE FROM changes WHERE row = ?1")?;
+                let mut delete =
+                    transaction.prepare_cached("DELETE FROM changes WHERE row = ?1")?;
                 for row in group.obsolete_rows {
                     delete.execute([row])?;
                 }
             }
             if let Some(compacted) = group.compacted {
                 set_counter(&transaction, "compacted", compacted)?;
-                transaction.execute("DELETE FROM gaps WHERE resumed <= ?1", [compacted.cast_signed()])?;
+                transaction
+                    .execute("DELETE FROM gaps WHERE resumed <= ?1", [compacted.cast_signed()])?;
             }
             if let Some(reserved) = group.reserved {
                 set_counter(&transaction, "reserved", reserved)?;
@@ -252,7 +302,11 @@ impl Database {
     pub(crate) fn vacuum(&self, retained: u64) -> Result<bool, Error> {
         let vacuum = || -> rusqlite::Result<bool> {
             let read_pragma = |name| read_pragma(&self.connection, name).map(i64::cast_unsigned);
-            let (page_bytes, pages, unused) = (read_pragma("page_size")?, read_pragma("page_count")?, read_pragma("freelist_count")?);
+            let (page_bytes, pages, unused) = (
+                read_pragma("page_size")?,
+                read_pragma("page_count")?,
+                read_pragma("freelist_count")?,
+            );
             if unused <= (MAX_UNUSED_BYTES / page_bytes).max(pages / 4) {
                 return Ok(false);
             }
@@ -277,7 +331,12 @@ impl Database {
 
     /// Runs one incremental vacuum step. Has no effect on a file created without `auto_vacuum`.
     fn vacuum_step(&self, page_bytes: u64) -> rusqlite::Result<()> {
-        self.connection.pragma(None, "incremental_vacuum", (VACUUM_STEP_BYTES / page_bytes).cast_signed(), |_| Ok(()))
+        self.connection.pragma(
+            None,
+            "incremental_vacuum",
+            (VACUUM_STEP_BYTES / page_bytes).cast_signed(),
+            |_| Ok(()),
+        )
     }
 
     /// Frees SQLite's page cache. After deletions it holds only dead pages, which keep the heap
@@ -292,7 +351,9 @@ impl Database {
     pub(crate) fn restart_wal(&self) -> Result<bool, Error> {
         let restart = || -> rusqlite::Result<bool> {
             self.connection.busy_timeout(RESTART_TIMEOUT)?;
-            let busy = self.connection.query_row("PRAGMA wal_checkpoint(RESTART)", [], |row| row.get::<_, i64>(0));
+            let busy = self
+                .connection
+                .query_row("PRAGMA wal_checkpoint(RESTART)", [], |row| row.get::<_, i64>(0));
             self.connection.busy_timeout(BUSY_TIMEOUT)?;
             Ok(busy? == 0)
         };
@@ -314,7 +375,10 @@ fn read_pragma(connection: &Connection, pragma: &str) -> rusqlite::Result<i64> {
 
 fn set_counter(connection: &Connection, name: &str, value: Revision) -> rusqlite::Result<()> {
     connection
-        .prepare_cached("INSERT INTO counters (name, value) VALUES (?1, ?2) ON CONFLICT (name) DO UPDATE SET value = excluded.value")?
+        .prepare_cached(
+            "INSERT INTO counters (name, value) VALUES (?1, ?2) ON CONFLICT (name) DO \
+             UPDATE SET value = excluded.value",
+        )?
         .execute(params![name, value.cast_signed()])
         .map(|_| ())
 }
@@ -331,7 +395,10 @@ mod tests {
     fn populated_database(file: &Path) -> Database {
         let (database, _) = Database::open(file, 0, Duration::ZERO, true).unwrap();
         for row in 1..=ROWS {
-            database.connection.execute("INSERT INTO changes VALUES (?1, ?1, ?1, ?1, zeroblob(1 << 20))", [row]).unwrap();
+            database
+                .connection
+                .execute("INSERT INTO changes VALUES (?1, ?1, ?1, ?1, zeroblob(1 << 20))", [row])
+                .unwrap();
         }
         database
     }
@@ -339,20 +406,38 @@ mod tests {
     #[test]
     fn vacuum_releases_unused_space() {
         // (remaining rows, retained MiB, expected steps, expected file size in MiB)
-        let rows = [(ROWS, 48, 0..1, 48..50), (20, 20, 10..30, 20..29), (20, 1, 0..1, 48..50), (1, 1, 1..2, 1..2), (12, 48, 1..2, 12..13)];
+        let rows = [
+            (ROWS, 48, 0..1, 48..50),
+            (20, 20, 10..30, 20..29),
+            (20, 1, 0..1, 48..50),
+            (1, 1, 1..2, 1..2),
+            (12, 48, 1..2, 12..13),
+        ];
         for (remaining, retained, steps, length) in rows {
             let directory = tempfile::tempdir().unwrap();
             let file = directory.path().join("store.db");
             let mut database = populated_database(&file);
-            database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..=ROWS - remaining), ..WriteGroup::default() }).unwrap();
-            let actual_steps = (0..).take_while(|_| database.vacuum(retained * MIB).unwrap()).count();
+            database
+                .write(&WriteGroup {
+                    obsolete_rows: &Vec::from_iter(1..=ROWS - remaining),
+                    ..WriteGroup::default()
+                })
+                .unwrap();
+            let actual_steps =
+                (0..).take_while(|_| database.vacuum(retained * MIB).unwrap()).count();
             assert!(database.restart_wal().unwrap());
             let actual_size = file.metadata().unwrap().len() / MIB;
-            assert!(steps.contains(&actual_steps) && length.contains(&actual_size), "{remaining} rows, {retained} MiB: {actual_steps} steps to {actual_size} MiB");
+            assert!(
+                steps.contains(&actual_steps) && length.contains(&actual_size),
+                "{remaining} rows, {retained} MiB: {actual_steps} steps to {actual_size} MiB"
+            );
             drop(database);
             let current = Database::open(&file, 0, Duration::ZERO, true).unwrap().1.current;
             let last = &current[ROWS.to_string().as_str()];
-            assert_eq!((current.len() as i64, last.row, last.entry.value.len() as u64), (remaining, ROWS, MIB));
+            assert_eq!(
+                (current.len() as i64, last.row, last.entry.value.len() as u64),
+                (remaining, ROWS, MIB)
+            );
         }
     }
 
@@ -363,9 +448,17 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let [file, crashed] = ["store.db", "crashed.db"].map(|name| directory.path().join(name));
         let mut database = populated_database(&file);
-        database.connection.execute("UPDATE changes SET value = randomblob(1 << 20) WHERE row = ?1", [ROWS]).unwrap();
-        let value: Vec<u8> = database.connection.query_row("SELECT value FROM changes WHERE row = ?1", [ROWS], |row| row.get(0)).unwrap();
-        database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() }).unwrap();
+        database
+            .connection
+            .execute("UPDATE changes SET value = randomblob(1 << 20) WHERE row = ?1", [ROWS])
+            .unwrap();
+        let value: Vec<u8> = database
+            .connection
+            .query_row("SELECT value FROM changes WHERE row = ?1", [ROWS], |row| row.get(0))
+            .unwrap();
+        database
+            .write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() })
+            .unwrap();
         database.connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
         let old = std::fs::read(&file).unwrap();
         assert!(database.vacuum(0).unwrap());
@@ -373,13 +466,27 @@ mod tests {
         drop(database);
         let new = std::fs::read(&file).unwrap();
         // (WAL bytes written, file bytes checkpointed, whether the rebuild took effect)
-        let crash_points = [(100, 0, false), (log.len() / 2, 0, false), (log.len(), 0, true), (log.len(), new.len() / 2 + 100, true)];
+        let crash_points = [
+            (100, 0, false),
+            (log.len() / 2, 0, false),
+            (log.len(), 0, true),
+            (log.len(), new.len() / 2 + 100, true),
+        ];
         for (logged, copied, rebuilt) in crash_points {
             std::fs::write(&crashed, [&new[..copied], &old[copied..]].concat()).unwrap();
             std::fs::write(wal_path(&crashed), &log[..logged]).unwrap();
             let (database, loaded) = Database::open(&crashed, 0, Duration::ZERO, true).unwrap();
-            assert!(loaded.current.values().map(|stored| &stored.entry.value[..]).eq([&value[..]]), "{logged} {copied}");
-            assert_eq!(database.connection.query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0)).unwrap(), "ok");
+            assert!(
+                loaded.current.values().map(|stored| &stored.entry.value[..]).eq([&value[..]]),
+                "{logged} {copied}"
+            );
+            assert_eq!(
+                database
+                    .connection
+                    .query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0))
+                    .unwrap(),
+                "ok"
+            );
             assert_eq!(database.vacuum(0).unwrap(), !rebuilt, "{logged} {copied}");
         }
     }
@@ -388,7 +495,9 @@ mod tests {
     fn falls_back_to_incremental_vacuum() {
         let directory = tempfile::tempdir().unwrap();
         let mut database = populated_database(&directory.path().join("store.db"));
-        database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() }).unwrap();
+        database
+            .write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() })
+            .unwrap();
         let before = read_pragma(&database.connection, "page_count").unwrap();
         // `VACUUM` fails inside a transaction.
         let _transaction = database.connection.unchecked_transaction().unwrap();
@@ -403,16 +512,23 @@ mod tests {
         let file = directory.path().join("store.db");
         let mut database = populated_database(&file);
         let reader = connect(&file, true).unwrap();
-        let mut count = reader.prepare("SELECT count(*) FROM changes WHERE value = zeroblob(1 << 20)").unwrap();
+        let mut count =
+            reader.prepare("SELECT count(*) FROM changes WHERE value = zeroblob(1 << 20)").unwrap();
         let mut rows = || count.query_row([], |row| row.get::<_, i64>(0)).unwrap();
         let read_transaction = reader.unchecked_transaction().unwrap();
         assert_eq!(rows(), ROWS);
-        database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() }).unwrap();
+        database
+            .write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() })
+            .unwrap();
         assert!(database.vacuum(0).unwrap());
         assert_eq!((database.restart_wal().unwrap(), rows()), (false, ROWS));
         drop(read_transaction);
         assert_eq!((database.restart_wal().unwrap(), rows()), (true, 1));
-        assert_eq!(read_pragma(&database.connection, "auto_vacuum").unwrap(), 2, "incremental vacuum must stay enabled");
+        assert_eq!(
+            read_pragma(&database.connection, "auto_vacuum").unwrap(),
+            2,
+            "incremental vacuum must stay enabled"
+        );
     }
 
     #[test]

@@ -3,19 +3,23 @@
 //! Changes are returned in order and without gaps; if they are pruned meanwhile, the reader fails
 //! with `Compacted`. Reads are short so that they do not block WAL restarts.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use rusqlite::{CachedStatement, Connection, OptionalExtension, Row};
 
 use super::database::connect;
-use crate::error::Error;
-use crate::memory::{PreviousStates, SharedCache};
-use crate::model::{Change, Entry, Revision};
-use crate::record::ChangeLocation;
-use crate::watch::{CHANGES_PER_READ, HistorySource, ReplayBatch};
+use crate::{
+    error::Error,
+    memory::{PreviousStates, SharedCache},
+    model::{Change, Entry, Revision},
+    record::ChangeLocation,
+    watch::{CHANGES_PER_READ, HistorySource, ReplayBatch},
+};
 
 const SELECT_ROW: &str = "SELECT key, revision, create_revision, value FROM changes WHERE row = ?1";
 
@@ -32,8 +36,21 @@ pub(crate) struct HistoryReader {
 }
 
 impl HistoryReader {
-    pub(crate) fn new(memory: &SharedCache, file: &Path, prefix: &str, after: Revision, through: Revision) -> Self {
-        HistoryReader { memory: memory.clone(), file: file.to_owned(), connection: None, prefix: prefix.to_owned(), after, through }
+    pub(crate) fn new(
+        memory: &SharedCache,
+        file: &Path,
+        prefix: &str,
+        after: Revision,
+        through: Revision,
+    ) -> Self {
+        HistoryReader {
+            memory: memory.clone(),
+            file: file.to_owned(),
+            connection: None,
+            prefix: prefix.to_owned(),
+            after,
+            through,
+        }
     }
 
     fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
@@ -60,14 +77,20 @@ impl HistoryReader {
 
     /// Reads one batch from the start of `locations`. Returns its changes and the last revision
     /// covered.
-    fn read_batch(&self, connection: &Connection, locations: &[ChangeLocation]) -> rusqlite::Result<(Vec<Change>, Revision)> {
+    fn read_batch(
+        &self,
+        connection: &Connection,
+        locations: &[ChangeLocation],
+    ) -> rusqlite::Result<(Vec<Change>, Revision)> {
         let (mut batch, mut last) = (ReplayBatch::default(), self.through);
         for location in locations.iter().take_while(|location| location.revision <= self.through) {
             if location.revision != last && batch.is_full_before(location.revision) {
                 break;
             }
             last = location.revision;
-            read_change(connection, &self.prefix, location)?.into_iter().for_each(|change| batch.push(change));
+            read_change(connection, &self.prefix, location)?
+                .into_iter()
+                .for_each(|change| batch.push(change));
         }
         Ok((batch.changes, last))
     }
@@ -85,7 +108,12 @@ pub(crate) struct PageSnapshot<'a> {
 
 impl<'a> PageSnapshot<'a> {
     pub(crate) fn new(start: Option<&'a str>, limit: usize) -> Self {
-        PageSnapshot { states: PreviousStates::new(), start: start.unwrap_or_default(), limit, with_values: BTreeSet::new() }
+        PageSnapshot {
+            states: PreviousStates::new(),
+            start: start.unwrap_or_default(),
+            limit,
+            with_values: BTreeSet::new(),
+        }
     }
 
     /// Reverts a change. Call it in revision order, because a key's first change holds its earlier
@@ -100,7 +128,8 @@ impl<'a> PageSnapshot<'a> {
         self.states.insert(change.key, change.previous);
         // Entries past the limit are only counted, so drop their values.
         if self.with_values.len() > self.limit
-            && let Some(Some(overflow)) = self.with_values.pop_last().and_then(|key| self.states.get_mut(&key))
+            && let Some(Some(overflow)) =
+                self.with_values.pop_last().and_then(|key| self.states.get_mut(&key))
         {
             overflow.value = Bytes::new();
         }
@@ -121,14 +150,25 @@ impl HistorySource for HistoryReader {
 }
 
 /// Reads one change, or returns `None` if its key does not have the prefix.
-fn read_change(connection: &Connection, prefix: &str, location: &ChangeLocation) -> rusqlite::Result<Option<Change>> {
+fn read_change(
+    connection: &Connection,
+    prefix: &str,
+    location: &ChangeLocation,
+) -> rusqlite::Result<Option<Change>> {
     let mut statement = connection.prepare_cached(SELECT_ROW)?;
     let found = statement
-        .query_row([location.row], |row| if row.get_ref(0)?.as_str()?.starts_with(prefix) { parse_row(row).map(Some) } else { Ok(None) })
+        .query_row([location.row], |row| {
+            if row.get_ref(0)?.as_str()?.starts_with(prefix) {
+                parse_row(row).map(Some)
+            } else {
+                Ok(None)
+            }
+        })
         .optional()?
         .ok_or(rusqlite::Error::QueryReturnedNoRows)?;
     let Some((key, entry)) = found else { return Ok(None) };
-    let previous = location.previous_row().map(|row| read_previous(&mut statement, row)).transpose()?;
+    let previous =
+        location.previous_row().map(|row| read_previous(&mut statement, row)).transpose()?;
     // Share the key's allocation between revisions.
     let previous = previous.map(|previous| Entry { key: key.clone(), ..previous });
     Ok(Some(Change { key, revision: location.revision, entry, previous }))
@@ -158,11 +198,30 @@ mod tests {
     #[test]
     fn drops_values_beyond_page_limit() {
         let mut page = PageSnapshot::new(Some("b"), 2);
-        for (key, before) in [("e", Some("e")), ("a", Some("a")), ("b", None), ("d", Some("d")), ("c", Some("c")), ("c", Some("later"))] {
-            let previous = before.map(|value| Entry { key: key.into(), value: value.into(), create_revision: 1, mod_revision: 1 });
+        for (key, before) in [
+            ("e", Some("e")),
+            ("a", Some("a")),
+            ("b", None),
+            ("d", Some("d")),
+            ("c", Some("c")),
+            ("c", Some("later")),
+        ] {
+            let previous = before.map(|value| Entry {
+                key: key.into(),
+                value: value.into(),
+                create_revision: 1,
+                mod_revision: 1,
+            });
             page.undo(Change { key: key.into(), revision: 2, entry: None, previous });
         }
-        let actual = Vec::from_iter(page.states.iter().map(|(key, entry)| (&**key, entry.as_ref().map(|entry| &entry.value[..]))));
-        assert_eq!(actual, [("b", None), ("c", Some(&b"c"[..])), ("d", Some(b"d")), ("e", Some(b""))]);
+        let actual = Vec::from_iter(
+            page.states
+                .iter()
+                .map(|(key, entry)| (&**key, entry.as_ref().map(|entry| &entry.value[..]))),
+        );
+        assert_eq!(
+            actual,
+            [("b", None), ("c", Some(&b"c"[..])), ("d", Some(b"d")), ("e", Some(b""))]
+        );
     }
 }

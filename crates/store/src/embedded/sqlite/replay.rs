@@ -4,18 +4,24 @@
 //! the page faults. The result is deterministic, and memory use is bounded because only the
 //! locations of historical values are kept.
 
-use std::collections::{BTreeMap, btree_map};
-use std::ops::Range;
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
-use std::{mem, panic, thread};
+use std::{
+    collections::{BTreeMap, btree_map},
+    mem,
+    ops::Range,
+    panic,
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use rusqlite::Connection;
 
-use crate::history::change_bytes;
-use crate::model::{Entry, Revision};
-use crate::record::{ChangeLocation, StoredEntry};
+use crate::{
+    history::change_bytes,
+    model::{Entry, Revision},
+    record::{ChangeLocation, StoredEntry},
+};
 
 /// The batch size at which the reader passes rows to the indexing thread.
 const REPLAY_BATCH_BYTES: usize = 256 << 10;
@@ -51,7 +57,11 @@ struct Batch {
 }
 
 /// Replays all rows. Changes after `compacted` form the history, whose age is measured from `now`.
-pub(super) fn replay_changes(connection: &Connection, compacted: Revision, now: Duration) -> rusqlite::Result<ReplayState> {
+pub(super) fn replay_changes(
+    connection: &Connection,
+    compacted: Revision,
+    now: Duration,
+) -> rusqlite::Result<ReplayState> {
     let add = move |state: &mut ReplayState, Batch { rows, values, .. }| {
         rows.into_iter().for_each(|row| state.add(row, &values, compacted, now))
     };
@@ -73,7 +83,8 @@ pub(super) fn replay_changes(connection: &Connection, compacted: Revision, now: 
 
 /// Reads every row. Scanning superseded values is cheaper than looking up each live one.
 fn read_batches(connection: &Connection, mut emit: impl FnMut(Batch)) -> rusqlite::Result<()> {
-    let mut statement = connection.prepare("SELECT row, revision, key, create_revision, value FROM changes ORDER BY row")?;
+    let mut statement = connection
+        .prepare("SELECT row, revision, key, create_revision, value FROM changes ORDER BY row")?;
     let mut changes = statement.query([])?;
     let mut batch = Batch::default();
     while let Some(change) = changes.next()? {
@@ -114,7 +125,12 @@ impl ReplayState {
         let Row { row, revision, key, create_revision, value } = change;
         let value = value.map(|range| Bytes::copy_from_slice(&values[range]));
         let slot = self.current.entry(key);
-        let entry = value.map(|value| Entry { key: slot.key().clone(), value, create_revision, mod_revision: revision });
+        let entry = value.map(|value| Entry {
+            key: slot.key().clone(),
+            value,
+            create_revision,
+            mod_revision: revision,
+        });
         let previous = match (slot, entry.map(|entry| StoredEntry { entry, row })) {
             (btree_map::Entry::Occupied(mut slot), Some(stored)) => Some(slot.insert(stored).row),
             (btree_map::Entry::Occupied(slot), None) => Some(slot.remove().row),
@@ -140,16 +156,28 @@ mod tests {
     #[test]
     fn applies_batches_in_order_and_rejects_bad_rows() {
         let connection = Connection::open_in_memory().unwrap();
-        connection.execute("CREATE TABLE changes (row INTEGER PRIMARY KEY, revision, key, create_revision, value)", []).unwrap();
+        connection
+            .execute(
+                "CREATE TABLE changes (row INTEGER PRIMARY KEY, revision, key, \
+             create_revision, value)",
+                [],
+            )
+            .unwrap();
         let last = 3 * REPLAY_BATCHES as i64;
         for row in 1..=last {
             connection
-                .execute("INSERT INTO changes VALUES (?1, ?1, 'k' || (?1 % 3), 1, zeroblob(?2))", [row, REPLAY_BATCH_BYTES as i64])
+                .execute(
+                    "INSERT INTO changes VALUES (?1, ?1, 'k' || (?1 % 3), 1, zeroblob(?2))",
+                    [row, REPLAY_BATCH_BYTES as i64],
+                )
                 .unwrap();
         }
-        connection.execute("INSERT INTO changes VALUES (?1, ?1, 'k1', 0, NULL)", [last + 1]).unwrap();
+        connection
+            .execute("INSERT INTO changes VALUES (?1, ?1, 'k1', 0, NULL)", [last + 1])
+            .unwrap();
         let state = replay_changes(&connection, 4, Duration::ZERO).unwrap();
-        let rows: Vec<(&str, i64)> = state.current.iter().map(|(key, stored)| (&**key, stored.row)).collect();
+        let rows: Vec<(&str, i64)> =
+            state.current.iter().map(|(key, stored)| (&**key, stored.row)).collect();
         assert_eq!(rows, [("k0", last), ("k2", last - 1)]);
         assert_eq!((state.history.len() as i64, state.last_row), (last + 1 - 4, last + 1));
         connection.execute("UPDATE changes SET key = NULL WHERE row = ?1", [last]).unwrap();

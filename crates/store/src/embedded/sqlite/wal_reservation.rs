@@ -6,9 +6,11 @@
 //! This is best effort and leaves the WAL's content and length unchanged. ext4 and XFS honor the
 //! reservation; other filesystems may not.
 
-use std::fs::{File, OpenOptions};
-use std::io;
-use std::path::Path;
+use std::{
+    fs::{File, OpenOptions},
+    io,
+    path::Path,
+};
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
@@ -59,8 +61,10 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
-    use crate::embedded::sqlite::{checkpoint, database::connect};
-    use crate::embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore};
+    use crate::embedded::{
+        CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore,
+        sqlite::{checkpoint, database::connect},
+    };
 
     /// Creates a temporary directory, and checks that its filesystem can preallocate a log.
     fn directory() -> tempfile::TempDir {
@@ -71,27 +75,39 @@ mod tests {
         let free = disk.f_bavail * disk.f_frsize >= 2 * MIN_FREE_BYTES;
         let allocated = fallocate(&probe, FallocateFlags::KEEP_SIZE, 0, WAL_RESERVED_BYTES);
         std::fs::remove_file(directory.path().join("probe")).unwrap();
-        assert!(free && allocated.is_ok(), "TMPDIR is nearly full or lacks fallocate: {allocated:?}");
+        assert!(
+            free && allocated.is_ok(),
+            "TMPDIR is nearly full or lacks fallocate: {allocated:?}"
+        );
         directory
     }
 
     /// Counts allocated blocks, because preallocation does not change the file length.
     fn allocated_wal_bytes(directory: &Path) -> u64 {
         const BLOCK_BYTES: u64 = 512;
-        std::fs::metadata(directory.join(format!("{DATABASE_FILE}-wal"))).unwrap().blocks() * BLOCK_BYTES
+        std::fs::metadata(directory.join(format!("{DATABASE_FILE}-wal"))).unwrap().blocks()
+            * BLOCK_BYTES
     }
 
     #[test]
     #[ignore = "requires fallocate and free disk space"]
     fn reserves_space_only_for_durable_threaded_stores() {
-        let rows = [(true, CommitMode::Thread, true), (false, CommitMode::Thread, false), (true, CommitMode::Caller, false)];
+        let rows = [
+            (true, CommitMode::Thread, true),
+            (false, CommitMode::Thread, false),
+            (true, CommitMode::Caller, false),
+        ];
         for (synced, commit_mode, reserved) in rows {
             let directory = directory();
             for opened in ["new", "again"] {
                 let options = EmbeddedOptions { synced, commit_mode, ..EmbeddedOptions::default() };
                 let store = EmbeddedStore::open(directory.path(), options).unwrap();
                 let bytes = allocated_wal_bytes(directory.path());
-                assert_eq!(bytes >= WAL_RESERVED_BYTES, reserved, "{opened}, synced: {synced}, {commit_mode:?}: {bytes}");
+                assert_eq!(
+                    bytes >= WAL_RESERVED_BYTES,
+                    reserved,
+                    "{opened}, synced: {synced}, {commit_mode:?}: {bytes}"
+                );
                 drop(store);
             }
         }
@@ -105,7 +121,9 @@ mod tests {
         let writer = connect(&file, false).unwrap();
         writer.execute_batch("CREATE TABLE filling (bytes BLOB)").unwrap();
         let reservation = WalReservation::reserve(&file);
-        writer.execute_batch(&format!("INSERT INTO filling VALUES (zeroblob({WAL_RESERVED_BYTES}))")).unwrap();
+        writer
+            .execute_batch(&format!("INSERT INTO filling VALUES (zeroblob({WAL_RESERVED_BYTES}))"))
+            .unwrap();
         let checkpoints = checkpoint::start(&file, false, reservation).unwrap();
         checkpoints.request();
         // Waits for the checkpoint.

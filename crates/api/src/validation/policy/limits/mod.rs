@@ -1,5 +1,9 @@
 //! Validates ResourceQuotas and LimitRanges.
 
+use std::collections::BTreeSet;
+
+use piecework_json::{Value, json};
+
 use crate::{
     names,
     quantity::Quantity,
@@ -13,12 +17,18 @@ use crate::{
         pod::resources::parse,
     },
 };
-use piecework_json::{Value, json};
-use std::collections::BTreeSet;
 
-const SCOPES: &[&str] = &["Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity"];
+const SCOPES: &[&str] = &[
+    "Terminating",
+    "NotTerminating",
+    "BestEffort",
+    "NotBestEffort",
+    "PriorityClass",
+    "CrossNamespacePodAffinity",
+];
 /// Resources that a scoped quota may limit in addition to `pods`. `BestEffort` allows none of them.
-const POD_AMOUNTS: &[&str] = &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+const POD_AMOUNTS: &[&str] =
+    &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
 /// Validates a ResourceQuota's amounts and scopes.
 pub fn validate_resource_quota(quota: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
@@ -30,14 +40,24 @@ pub fn validate_resource_quota(quota: &Value, old: Option<&Value>, errors: &mut 
         errors.push(FieldError::invalid("spec.scopes", json!(scopes), "unsupported scope"));
     }
     if scopes.iter().any(|scope| !scope_supports(scope, &spec["hard"])) {
-        errors.push(FieldError::invalid("spec.scopes", json!(scopes), "unsupported scope applied to resource"));
+        errors.push(FieldError::invalid(
+            "spec.scopes",
+            json!(scopes),
+            "unsupported scope applied to resource",
+        ));
     }
     validate_scope_conflicts(&scopes, spec, "spec.scopes", errors);
     validate_scope_selector(spec, errors);
     for field in ["hard", "used"] {
         validate_amounts(&quota["status"][field], &format!("status.{field}"), errors);
     }
-    let set = |quota: &Value| list(&quota["spec"], "scopes").iter().filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>();
+    let set = |quota: &Value| {
+        list(&quota["spec"], "scopes")
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect::<BTreeSet<_>>()
+    };
     if old.is_some_and(|old| set(old) != set(quota)) {
         errors.push(FieldError::invalid("spec.scopes", spec["scopes"].clone(), IMMUTABLE));
     }
@@ -48,15 +68,26 @@ fn validate_scope_selector(spec: &Value, errors: &mut Vec<FieldError>) {
     const PATH: &str = "spec.scopeSelector.matchExpressions";
     let terms = list(&spec["scopeSelector"], "matchExpressions");
     if terms.iter().any(|term| !scope_supports(text(term, "scopeName"), &spec["hard"])) {
-        errors.push(FieldError::invalid(PATH, spec["scopeSelector"].clone(), "unsupported scope applied to resource"));
+        errors.push(FieldError::invalid(
+            PATH,
+            spec["scopeSelector"].clone(),
+            "unsupported scope applied to resource",
+        ));
     }
     for term in terms {
-        let (scope, operator, values) = (text(term, "scopeName"), text(term, "operator"), list(term, "values").len());
+        let (scope, operator, values) =
+            (text(term, "scopeName"), text(term, "operator"), list(term, "values").len());
         if !SCOPES.contains(&scope) {
-            errors.push(FieldError::invalid(format!("{PATH}.scopeName"), scope, "unsupported scope"));
+            errors.push(FieldError::invalid(
+                format!("{PATH}.scopeName"),
+                scope,
+                "unsupported scope",
+            ));
         }
         if scope != "PriorityClass" && SCOPES.contains(&scope) && operator != "Exists" {
-            let message = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
+            let message = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
+                 ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
+                 ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
             errors.push(FieldError::invalid(format!("{PATH}.operator"), operator, message));
         }
         match operator {
@@ -70,7 +101,11 @@ fn validate_scope_selector(spec: &Value, errors: &mut Vec<FieldError>) {
                 "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector",
             )),
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            _ => errors.push(FieldError::invalid(format!("{PATH}.operator"), operator, "not a valid selector operator")),
+            _ => errors.push(FieldError::invalid(
+                format!("{PATH}.operator"),
+                operator,
+                "not a valid selector operator",
+            )),
         }
     }
     let scopes: Vec<&str> = terms.iter().map(|term| text(term, "scopeName")).collect();
@@ -79,11 +114,21 @@ fn validate_scope_selector(spec: &Value, errors: &mut Vec<FieldError>) {
 
 /// Returns true if the scope supports every standard resource in `hard`.
 fn scope_supports(scope: &str, hard: &Value) -> bool {
-    let standard = entries(hard).map(|(name, _)| name.as_str()).filter(|name| resource_names::is_standard_for_quota(name));
-    !SCOPES.contains(&scope) || standard.into_iter().all(|name| name == "pods" || (scope != "BestEffort" && POD_AMOUNTS.contains(&name)))
+    let standard = entries(hard)
+        .map(|(name, _)| name.as_str())
+        .filter(|name| resource_names::is_standard_for_quota(name));
+    !SCOPES.contains(&scope)
+        || standard
+            .into_iter()
+            .all(|name| name == "pods" || (scope != "BestEffort" && POD_AMOUNTS.contains(&name)))
 }
 
-fn validate_scope_conflicts(scopes: &[&str], spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_scope_conflicts(
+    scopes: &[&str],
+    spec: &Value,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
         if scopes.contains(&one) && scopes.contains(&other) {
             errors.push(FieldError::invalid(path, spec["scopes"].clone(), "conflicting scopes"));
@@ -111,20 +156,38 @@ pub fn validate_limit_range(range: &Value, errors: &mut Vec<FieldError>) {
         }
         validate_resources(item, &["max", "min"], &path, errors);
         if limit_type == "Pod" {
-            for field in ["default", "defaultRequest"].into_iter().filter(|field| entries(&item[*field]).next().is_some()) {
-                errors.push(FieldError::forbidden(format!("{path}.{field}"), "may not be specified when `type` is 'Pod'"));
+            for field in ["default", "defaultRequest"]
+                .into_iter()
+                .filter(|field| entries(&item[*field]).next().is_some())
+            {
+                errors.push(FieldError::forbidden(
+                    format!("{path}.{field}"),
+                    "may not be specified when `type` is 'Pod'",
+                ));
             }
         } else {
             validate_resources(item, &["default", "defaultRequest"], &path, errors);
         }
-        if limit_type == "PersistentVolumeClaim" && item["min"]["storage"].is_null() && item["max"]["storage"].is_null() {
-            let message = "either minimum or maximum storage value is required, but neither was provided";
+        if limit_type == "PersistentVolumeClaim"
+            && item["min"]["storage"].is_null()
+            && item["max"]["storage"].is_null()
+        {
+            let message =
+                "either minimum or maximum storage value is required, but neither was provided";
             errors.push(FieldError::required(format!("{path}.limits"), message));
         }
         validate_resources(item, &["maxLimitRequestRatio"], &path, errors);
-        let fields: &[&str] = if limit_type == "Pod" { &["min", "max"] } else { &["min", "max", "default", "defaultRequest"] };
-        let limited: BTreeSet<_> =
-            fields.iter().chain(&["maxLimitRequestRatio"]).flat_map(|field| entries(&item[*field])).map(|(name, _)| name).collect();
+        let fields: &[&str] = if limit_type == "Pod" {
+            &["min", "max"]
+        } else {
+            &["min", "max", "default", "defaultRequest"]
+        };
+        let limited: BTreeSet<_> = fields
+            .iter()
+            .chain(&["maxLimitRequestRatio"])
+            .flat_map(|field| entries(&item[*field]))
+            .map(|(name, _)| name)
+            .collect();
         for name in limited {
             validate_order(item, name, limit_type != "Pod", &path, errors);
             validate_ratio(item, name, &path, errors);
@@ -135,8 +198,15 @@ pub fn validate_limit_range(range: &Value, errors: &mut Vec<FieldError>) {
 
 fn validate_limit_type(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     let messages = names::qualified_name(name);
-    if messages.is_empty() && !name.contains('/') && !matches!(name, "Container" | "Pod" | "PersistentVolumeClaim") {
-        errors.push(FieldError::invalid(path, name, "must be a standard limit type or fully qualified"));
+    if messages.is_empty()
+        && !name.contains('/')
+        && !matches!(name, "Container" | "Pod" | "PersistentVolumeClaim")
+    {
+        errors.push(FieldError::invalid(
+            path,
+            name,
+            "must be a standard limit type or fully qualified",
+        ));
     }
     errors.extend(messages.into_iter().map(|message| FieldError::invalid(path, name, message)));
 }
@@ -162,23 +232,57 @@ fn amount(item: &Value, field: &str, name: &str) -> Option<Quantity> {
 }
 
 /// Checks that `min <= defaultRequest <= default <= max`.
-fn validate_order(item: &Value, name: &str, defaults: bool, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_order(
+    item: &Value,
+    name: &str,
+    defaults: bool,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     // [lower field, upper field, error path, reported value, lower label, upper label]
     const ORDER: [[&str; 6]; 6] = [
         ["min", "max", "min", "min", "min value", "max value"],
-        ["min", "defaultRequest", "defaultRequest", "defaultRequest", "min value", "default request value"],
-        ["defaultRequest", "max", "defaultRequest", "defaultRequest", "default request value", "max value"],
-        ["defaultRequest", "default", "defaultRequest", "defaultRequest", "default request value", "default limit value"],
+        [
+            "min",
+            "defaultRequest",
+            "defaultRequest",
+            "defaultRequest",
+            "min value",
+            "default request value",
+        ],
+        [
+            "defaultRequest",
+            "max",
+            "defaultRequest",
+            "defaultRequest",
+            "default request value",
+            "max value",
+        ],
+        [
+            "defaultRequest",
+            "default",
+            "defaultRequest",
+            "defaultRequest",
+            "default request value",
+            "default limit value",
+        ],
         ["min", "default", "default", "min", "min value", "default value"],
         ["default", "max", "default", "max", "default value", "max value"],
     ];
-    for [small, large, error_field, value_field, low_name, high_name] in ORDER.into_iter().take(if defaults { ORDER.len() } else { 1 }) {
+    for [small, large, error_field, value_field, low_name, high_name] in
+        ORDER.into_iter().take(if defaults { ORDER.len() } else { 1 })
+    {
         if let (Some(low), Some(high)) = (amount(item, small, name), amount(item, large, name))
             && low > high
         {
             let text = |field: &str| item[field][name].as_str().unwrap_or_default();
-            let message = format!("{low_name} {} is greater than {high_name} {}", text(small), text(large));
-            errors.push(FieldError::invalid(format!("{path}.{error_field}[{name}]"), item[value_field][name].clone(), message));
+            let message =
+                format!("{low_name} {} is greater than {high_name} {}", text(small), text(large));
+            errors.push(FieldError::invalid(
+                format!("{path}.{error_field}[{name}]"),
+                item[value_field][name].clone(),
+                message,
+            ));
         }
     }
 }
@@ -187,16 +291,25 @@ fn validate_order(item: &Value, name: &str, defaults: bool, path: &str, errors: 
 fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
     let Some(ratio) = amount(item, "maxLimitRequestRatio", name) else { return };
     let value = &item["maxLimitRequestRatio"][name];
-    let (path, formatted) = (format!("{path}.maxLimitRequestRatio[{name}]"), value.as_str().unwrap_or_default());
+    let (path, formatted) =
+        (format!("{path}.maxLimitRequestRatio[{name}]"), value.as_str().unwrap_or_default());
     if ratio < Quantity::from_value(1) {
-        errors.push(FieldError::invalid(&path, value.clone(), format!("ratio {formatted} is less than 1")));
+        errors.push(FieldError::invalid(
+            &path,
+            value.clone(),
+            format!("ratio {formatted} is less than 1"),
+        ));
     }
     if let (Some(min), Some(max)) = (amount(item, "min", name), amount(item, "max", name)) {
         #[allow(clippy::cast_precision_loss)]
         let number = |quantity: Quantity| quantity.nano as f64;
         let max_ratio = number(max) / number(min);
         if number(ratio) / number(Quantity::from_value(1)) > max_ratio {
-            errors.push(FieldError::invalid(path, value.clone(), format!("ratio {formatted} is greater than max/min = {max_ratio:.6}")));
+            errors.push(FieldError::invalid(
+                path,
+                value.clone(),
+                format!("ratio {formatted} is greater than max/min = {max_ratio:.6}"),
+            ));
         }
     }
 }
@@ -204,14 +317,23 @@ fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldEr
 /// Checks that the default request equals the default limit for resources that cannot be
 /// overcommitted.
 fn validate_no_overcommit(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    if let (Some(limit), Some(request)) = (amount(item, "default", name), amount(item, "defaultRequest", name))
+    if let (Some(limit), Some(request)) =
+        (amount(item, "default", name), amount(item, "defaultRequest", name))
         && resource_names::is_exclusive(name)
         && text(item, "type") != "Pod"
         && limit != request
     {
         let formatted = |field: &str| item[field][name].as_str().unwrap_or_default();
-        let message = format!("default value {} must equal to defaultRequest value {} in {name}", formatted("default"), formatted("defaultRequest"));
-        errors.push(FieldError::invalid(format!("{path}.defaultRequest[{name}]"), item["defaultRequest"][name].clone(), message));
+        let message = format!(
+            "default value {} must equal to defaultRequest value {} in {name}",
+            formatted("default"),
+            formatted("defaultRequest")
+        );
+        errors.push(FieldError::invalid(
+            format!("{path}.defaultRequest[{name}]"),
+            item["defaultRequest"][name].clone(),
+            message,
+        ));
     }
 }
 

@@ -60,15 +60,24 @@ impl NetlinkSerializable for Request {
 /// The kernel has no conntrack netlink interface, or rejects a request.
 pub fn delete_stale_flows(old: &Forwarding, new: &Forwarding) -> io::Result<()> {
     let mut removed = BTreeSet::new();
-    for (service, delivery) in old.services.iter().filter(|(service, _)| service.protocol == Protocol::Udp) {
-        let kept = new.services.get(service).map(|delivery| delivery.endpoints.as_slice()).unwrap_or_default();
-        removed.extend(delivery.endpoints.iter().copied().filter(|endpoint| !kept.contains(endpoint)));
+    for (service, delivery) in
+        old.services.iter().filter(|(service, _)| service.protocol == Protocol::Udp)
+    {
+        let kept = new
+            .services
+            .get(service)
+            .map(|delivery| delivery.endpoints.as_slice())
+            .unwrap_or_default();
+        removed
+            .extend(delivery.endpoints.iter().copied().filter(|endpoint| !kept.contains(endpoint)));
     }
     if removed.is_empty() {
         return Ok(());
     }
     let mut socket = bridge_netns::run(|| Socket::open(Some(NETFILTER)))?;
-    for entry in socket.request(Request { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() }, NLM_F_DUMP)? {
+    for entry in socket
+        .request(Request { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() }, NLM_F_DUMP)?
+    {
         let Some(tuple) = find_stale_tuple(&entry, &removed) else { continue };
         let attributes = vec![DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())];
         match socket.request(Request { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0) {
@@ -84,13 +93,19 @@ fn find_stale_tuple<'a>(entry: &'a [u8], removed: &BTreeSet<SocketAddrV4>) -> Op
     let attributes = entry.get(NFGENMSG.len()..)?;
     let original = find_attribute(attributes, CTA_TUPLE_ORIG)?;
     let destination = parse_udp_address(original, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?;
-    let endpoint = parse_udp_address(find_attribute(attributes, CTA_TUPLE_REPLY)?, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?;
+    let endpoint = parse_udp_address(
+        find_attribute(attributes, CTA_TUPLE_REPLY)?,
+        CTA_IP_V4_SRC,
+        CTA_PROTO_SRC_PORT,
+    )?;
     (destination != endpoint && removed.contains(&endpoint)).then_some(original)
 }
 
 fn parse_udp_address(tuple: &[u8], address_kind: u16, port_kind: u16) -> Option<SocketAddrV4> {
     let transport = find_attribute(tuple, CTA_TUPLE_PROTO)?;
-    let address: [u8; 4] = find_attribute(find_attribute(tuple, CTA_TUPLE_IP)?, address_kind)?.try_into().ok()?;
+    let address: [u8; 4] =
+        find_attribute(find_attribute(tuple, CTA_TUPLE_IP)?, address_kind)?.try_into().ok()?;
     let port = u16::from_be_bytes(find_attribute(transport, port_kind)?.try_into().ok()?);
-    (find_attribute(transport, CTA_PROTO_NUM)? == [libc::IPPROTO_UDP as u8]).then(|| SocketAddrV4::new(Ipv4Addr::from(address), port))
+    (find_attribute(transport, CTA_PROTO_NUM)? == [libc::IPPROTO_UDP as u8])
+        .then(|| SocketAddrV4::new(Ipv4Addr::from(address), port))
 }

@@ -14,8 +14,9 @@ use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage as Request,
     address::{AddressAttribute, AddressMessage},
     link::{
-        AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVeth, LinkAttribute,
-        LinkFlags, LinkHeader, LinkInfo, LinkMessage,
+        AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind,
+        InfoPortData, InfoPortKind, InfoVeth, LinkAttribute, LinkFlags, LinkHeader, LinkInfo,
+        LinkMessage,
     },
     route::{RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteType},
 };
@@ -50,8 +51,14 @@ impl Netlink {
 
     /// Returns the index of a link, or `None` if it does not exist.
     pub fn index(&mut self, name: &str) -> io::Result<Option<u32>> {
-        let responses = ignore_errno(libc::ENODEV, self.0.request(Request::GetLink(link_by_name(name, [])), 0))?;
-        responses.last().map(|link| LinkHeader::parse(link).map(|header| header.index).map_err(to_io_error)).transpose()
+        let responses = ignore_errno(
+            libc::ENODEV,
+            self.0.request(Request::GetLink(link_by_name(name, [])), 0),
+        )?;
+        responses
+            .last()
+            .map(|link| LinkHeader::parse(link).map(|header| header.index).map_err(to_io_error))
+            .transpose()
     }
 
     /// Creates a bridge unless it exists.
@@ -61,13 +68,28 @@ impl Netlink {
         ignore_errno(libc::EEXIST, self.create(Request::NewLink(bridge)))
     }
 
-    /// Creates a veth pair: `outer` up and on `bridge`, `inner` with `address` in `inner_namespace`.
+    /// Creates a veth pair: `outer` up and on `bridge`, `inner` with `address` in
+    /// `inner_namespace`.
     ///
     /// This is a single request because each one takes the host-wide RTNL lock.
-    pub fn add_pair(&mut self, outer: &str, bridge: u32, inner: &str, address: HardwareAddress, inner_namespace: RawFd) -> io::Result<()> {
-        let peer = link_by_name(inner, [LinkAttribute::Address(address.into()), LinkAttribute::NetNsFd(inner_namespace)]);
-        let info = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
-        let link = link_by_name(outer, [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)]);
+    pub fn add_pair(
+        &mut self,
+        outer: &str,
+        bridge: u32,
+        inner: &str,
+        address: HardwareAddress,
+        inner_namespace: RawFd,
+    ) -> io::Result<()> {
+        let peer = link_by_name(
+            inner,
+            [LinkAttribute::Address(address.into()), LinkAttribute::NetNsFd(inner_namespace)],
+        );
+        let info = vec![
+            LinkInfo::Kind(InfoKind::Veth),
+            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+        ];
+        let link =
+            link_by_name(outer, [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)]);
         self.create(Request::NewLink(with_up_flag(link)))
     }
 
@@ -76,13 +98,19 @@ impl Netlink {
     /// The equivalent sysfs file is avoided because its writers spin on the RTNL lock.
     pub fn enable_hairpin(&mut self, name: &str) -> io::Result<()> {
         let port = InfoPortData::BridgePort(vec![InfoBridgePort::HairpinMode(true)]);
-        let info = LinkAttribute::LinkInfo(vec![LinkInfo::PortKind(InfoPortKind::Bridge), LinkInfo::PortData(port)]);
+        let info = LinkAttribute::LinkInfo(vec![
+            LinkInfo::PortKind(InfoPortKind::Bridge),
+            LinkInfo::PortData(port),
+        ]);
         self.execute(Request::NewLink(with_up_flag(link_by_name(name, [info]))))
     }
 
     /// Adds a link to a bridge and brings it up.
     pub fn attach_to_bridge(&mut self, name: &str, bridge: u32) -> io::Result<()> {
-        self.execute(Request::NewLink(with_up_flag(link_by_name(name, [LinkAttribute::Controller(bridge)]))))
+        self.execute(Request::NewLink(with_up_flag(link_by_name(
+            name,
+            [LinkAttribute::Controller(bridge)],
+        ))))
     }
 
     /// Brings a link up.
@@ -90,15 +118,22 @@ impl Netlink {
         self.execute(Request::NewLink(with_up_flag(link_by_index(index, []))))
     }
 
-    /// Stops the kernel from generating and announcing an IPv6 address. The link must still be down.
+    /// Stops the kernel from generating and announcing an IPv6 address. The link must still be
+    /// down.
     pub fn disable_ipv6_link_local(&mut self, index: u32) -> io::Result<()> {
         let ipv6 = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
-        self.execute(Request::NewLink(link_by_index(index, [LinkAttribute::AfSpecUnspec(vec![ipv6])])))
+        self.execute(Request::NewLink(link_by_index(
+            index,
+            [LinkAttribute::AfSpecUnspec(vec![ipv6])],
+        )))
     }
 
     /// Sets the MAC address of a link.
     pub fn set_hardware_address(&mut self, index: u32, address: HardwareAddress) -> io::Result<()> {
-        self.execute(Request::NewLink(link_by_index(index, [LinkAttribute::Address(address.into())])))
+        self.execute(Request::NewLink(link_by_index(
+            index,
+            [LinkAttribute::Address(address.into())],
+        )))
     }
 
     /// Deletes the named link and its veth peer, if it exists.
@@ -113,9 +148,14 @@ impl Netlink {
 
     /// Adds an address to a link unless it is already assigned.
     pub fn add_address(&mut self, index: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
-        let broadcast = Ipv4Addr::from(u32::from(address) | u32::MAX.checked_shr(u32::from(prefix)).unwrap_or(0));
+        let broadcast = Ipv4Addr::from(
+            u32::from(address) | u32::MAX.checked_shr(u32::from(prefix)).unwrap_or(0),
+        );
         let mut message = build_address(index, address, prefix);
-        message.attributes.extend([AddressAttribute::Address(address.into()), AddressAttribute::Broadcast(broadcast)]);
+        message.attributes.extend([
+            AddressAttribute::Address(address.into()),
+            AddressAttribute::Broadcast(broadcast),
+        ]);
         ignore_errno(libc::EEXIST, self.create(Request::NewAddress(message)))
     }
 
@@ -125,7 +165,12 @@ impl Netlink {
     }
 
     /// Routes `destination` through `gateway`, which need not be in a subnet of link `index`.
-    pub fn add_onlink_route(&mut self, index: u32, destination: AddressRange, gateway: Ipv4Addr) -> io::Result<()> {
+    pub fn add_onlink_route(
+        &mut self,
+        index: u32,
+        destination: AddressRange,
+        gateway: Ipv4Addr,
+    ) -> io::Result<()> {
         let mut message = build_route(destination, gateway, RouteProtocol::Boot);
         message.header.flags = RouteFlags::Onlink;
         message.attributes.push(RouteAttribute::Oif(index));
@@ -134,12 +179,26 @@ impl Netlink {
 
     /// Adds a route to another node's Pods, unless that destination already has one.
     pub fn add_route(&mut self, route: PodRoute) -> io::Result<()> {
-        ignore_errno(libc::EEXIST, self.create(Request::NewRoute(build_route(route.pods, route.gateway, POD_ROUTE_PROTOCOL))))
+        ignore_errno(
+            libc::EEXIST,
+            self.create(Request::NewRoute(build_route(
+                route.pods,
+                route.gateway,
+                POD_ROUTE_PROTOCOL,
+            ))),
+        )
     }
 
     /// Deletes a route created by [`Self::add_route`], if it exists.
     pub fn delete_route(&mut self, route: PodRoute) -> io::Result<()> {
-        ignore_errno(libc::ESRCH, self.execute(Request::DelRoute(build_route(route.pods, route.gateway, POD_ROUTE_PROTOCOL))))
+        ignore_errno(
+            libc::ESRCH,
+            self.execute(Request::DelRoute(build_route(
+                route.pods,
+                route.gateway,
+                POD_ROUTE_PROTOCOL,
+            ))),
+        )
     }
 
     /// Lists the routes created by [`Self::add_route`], including those of earlier processes.
@@ -192,7 +251,11 @@ fn build_address(index: u32, address: Ipv4Addr, prefix: u8) -> AddressMessage {
     message
 }
 
-fn build_route(destination: AddressRange, gateway: Ipv4Addr, protocol: RouteProtocol) -> RouteMessage {
+fn build_route(
+    destination: AddressRange,
+    gateway: Ipv4Addr,
+    protocol: RouteProtocol,
+) -> RouteMessage {
     let mut message = RouteMessage::default();
     message.header.address_family = AddressFamily::Inet;
     message.header.destination_prefix_length = destination.prefix();
@@ -200,17 +263,21 @@ fn build_route(destination: AddressRange, gateway: Ipv4Addr, protocol: RouteProt
     message.header.protocol = protocol;
     message.header.kind = RouteType::Unicast;
     let network = Ipv4Addr::from(destination.bits().0);
-    message.attributes = vec![RouteAttribute::Destination(network.into()), RouteAttribute::Gateway(gateway.into())];
+    message.attributes =
+        vec![RouteAttribute::Destination(network.into()), RouteAttribute::Gateway(gateway.into())];
     message
 }
 
 fn parse_pod_route(payload: &[u8]) -> Option<PodRoute> {
     let header = RouteHeader::parse(payload).ok()?;
-    if (header.address_family, header.table, header.protocol) != (AddressFamily::Inet, RouteHeader::RT_TABLE_MAIN, POD_ROUTE_PROTOCOL) {
+    if (header.address_family, header.table, header.protocol)
+        != (AddressFamily::Inet, RouteHeader::RT_TABLE_MAIN, POD_ROUTE_PROTOCOL)
+    {
         return None;
     }
     let attributes = payload.get(header.buffer_len()..)?;
-    let address = |kind| <[u8; 4]>::try_from(find_attribute(attributes, kind)?).ok().map(Ipv4Addr::from);
+    let address =
+        |kind| <[u8; 4]>::try_from(find_attribute(attributes, kind)?).ok().map(Ipv4Addr::from);
     let pods = AddressRange::new(address(libc::RTA_DST)?, header.destination_prefix_length)?;
     Some(PodRoute { pods, gateway: address(libc::RTA_GATEWAY)? })
 }
@@ -223,10 +290,16 @@ mod tests {
 
     #[test]
     fn parses_own_routes_despite_unexpected_attributes() {
-        let route = PodRoute { pods: "10.244.3.0/24".parse().unwrap(), gateway: Ipv4Addr::new(192, 0, 2, 1) };
-        for (protocol, expected) in [(POD_ROUTE_PROTOCOL, Some(route)), (RouteProtocol::Boot, None)] {
+        let route = PodRoute {
+            pods: "10.244.3.0/24".parse().unwrap(),
+            gateway: Ipv4Addr::new(192, 0, 2, 1),
+        };
+        for (protocol, expected) in [(POD_ROUTE_PROTOCOL, Some(route)), (RouteProtocol::Boot, None)]
+        {
             let mut message = build_route(route.pods, route.gateway, protocol);
-            message.attributes.insert(0, RouteAttribute::Other(DefaultNla::new(libc::RTA_CACHEINFO, vec![0; 3])));
+            message
+                .attributes
+                .insert(0, RouteAttribute::Other(DefaultNla::new(libc::RTA_CACHEINFO, vec![0; 3])));
             let mut payload = vec![0; message.buffer_len()];
             message.emit(&mut payload);
             assert_eq!(parse_pod_route(&payload), expected);

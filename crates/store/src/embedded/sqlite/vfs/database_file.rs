@@ -6,9 +6,11 @@
 //!
 //! Lock numbers and offsets come from <https://sqlite.org/walformat.html>.
 
-use std::ffi::{c_int, c_void};
-use std::ptr::null_mut;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::{
+    ffi::{c_int, c_void},
+    ptr::null_mut,
+    sync::atomic::{AtomicU32, Ordering},
+};
 
 use rusqlite::ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_io_methods};
 
@@ -23,10 +25,19 @@ const INDEX_REGION_BYTES: c_int = 32 << 10;
 const BACKFILL_OFFSET: isize = 96;
 
 pub(super) fn methods(base: sqlite3_io_methods) -> sqlite3_io_methods {
-    sqlite3_io_methods { xFileControl: Some(control), xSync: Some(sync), xShmLock: Some(lock), ..base }
+    sqlite3_io_methods {
+        xFileControl: Some(control),
+        xSync: Some(sync),
+        xShmLock: Some(lock),
+        ..base
+    }
 }
 
-unsafe extern "C" fn control(database: *mut sqlite3_file, operation: c_int, argument: *mut c_void) -> c_int {
+unsafe extern "C" fn control(
+    database: *mut sqlite3_file,
+    operation: c_int,
+    argument: *mut c_void,
+) -> c_int {
     // SAFETY: `database` is open and wrapped, and the arguments are forwarded unchanged.
     unsafe {
         if operation == ffi::SQLITE_FCNTL_CKPT_DONE {
@@ -44,7 +55,12 @@ unsafe extern "C" fn sync(database: *mut sqlite3_file, flags: c_int) -> c_int {
     }
 }
 
-unsafe extern "C" fn lock(database: *mut sqlite3_file, first: c_int, count: c_int, flags: c_int) -> c_int {
+unsafe extern "C" fn lock(
+    database: *mut sqlite3_file,
+    first: c_int,
+    count: c_int,
+    flags: c_int,
+) -> c_int {
     // SAFETY: `database` is open and wrapped, and so is a non-null peer.
     unsafe {
         if flags == ffi::SQLITE_SHM_UNLOCK | ffi::SQLITE_SHM_EXCLUSIVE {
@@ -66,9 +82,14 @@ unsafe fn finish_checkpoint(database: *mut sqlite3_file) {
     // region, and the checkpoint still holds the lock that guards writes to it.
     unsafe {
         let (code, mut index) = (sync(database, ffi::SQLITE_SYNC_NORMAL), null_mut());
-        if code != SQLITE_OK && unix!(xShmMap(database, 0, INDEX_REGION_BYTES, 0, &raw mut index)) == SQLITE_OK && !index.is_null() {
-            tracing::warn!(error = %ffi::Error::new(code), "failed to sync the database; the entire write-ahead log will be checkpointed again");
-            AtomicU32::from_ptr(index.byte_offset(BACKFILL_OFFSET).cast()).store(0, Ordering::SeqCst);
+        if code != SQLITE_OK
+            && unix!(xShmMap(database, 0, INDEX_REGION_BYTES, 0, &raw mut index)) == SQLITE_OK
+            && !index.is_null()
+        {
+            tracing::warn!(error = %ffi::Error::new(code), "failed to sync the database; the entire write-ahead log will be checkpointed \
+                 again");
+            AtomicU32::from_ptr(index.byte_offset(BACKFILL_OFFSET).cast())
+                .store(0, Ordering::SeqCst);
         }
     }
 }

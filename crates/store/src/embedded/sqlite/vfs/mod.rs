@@ -21,7 +21,10 @@
 /// Calls the `unix` VFS's implementation of a method on a wrapped file.
 macro_rules! unix {
     ($method:ident($file:expr $(, $argument:expr)*)) => {
-        (*(*state($file)).unix).$method.map_or(ffi::SQLITE_IOERR, |method| method($file $(, $argument)*))
+        (*(*state($file)).unix).$method.map_or(
+            ffi::SQLITE_IOERR,
+            |method| method($file $(, $argument)*)
+        )
     };
 }
 
@@ -30,9 +33,11 @@ mod database_file;
 mod tests;
 mod wal_file;
 
-use std::ffi::{CStr, c_char, c_int};
-use std::ptr::null_mut;
-use std::sync::Once;
+use std::{
+    ffi::{CStr, c_char, c_int},
+    ptr::null_mut,
+    sync::Once,
+};
 
 use rusqlite::ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
@@ -43,7 +48,8 @@ pub(super) fn register() -> &'static CStr {
     // SAFETY: the `unix` VFS is static, and the copy is never freed.
     REGISTRATION.call_once(|| unsafe {
         if let Some(unix) = unix_vfs().as_ref() {
-            let shim = sqlite3_vfs { zName: NAME.as_ptr(), pNext: null_mut(), xOpen: Some(open), ..*unix };
+            let shim =
+                sqlite3_vfs { zName: NAME.as_ptr(), pNext: null_mut(), xOpen: Some(open), ..*unix };
             ffi::sqlite3_vfs_register(Box::leak(Box::new(shim)), 0);
         }
     });
@@ -75,11 +81,19 @@ unsafe fn state(file: *mut sqlite3_file) -> *mut FileState {
     unsafe { (*file).pMethods.cast::<FileState>().cast_mut() }
 }
 
-unsafe extern "C" fn open(_: *mut sqlite3_vfs, name: *const c_char, file: *mut sqlite3_file, flags: c_int, out_flags: *mut c_int) -> c_int {
+unsafe extern "C" fn open(
+    _: *mut sqlite3_vfs,
+    name: *const c_char,
+    file: *mut sqlite3_file,
+    flags: c_int,
+    out_flags: *mut c_int,
+) -> c_int {
     // SAFETY: a successful `xOpen` initializes `file`. SQLite opens a WAL after its database and
     // through the same VFS, so the database is already wrapped.
     unsafe {
-        let code = (*unix_vfs()).xOpen.map_or(ffi::SQLITE_CANTOPEN, |open| open(unix_vfs(), name, file, flags, out_flags));
+        let code = (*unix_vfs())
+            .xOpen
+            .map_or(ffi::SQLITE_CANTOPEN, |open| open(unix_vfs(), name, file, flags, out_flags));
         if code != SQLITE_OK || flags & (ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_WAL) == 0 {
             return code;
         }
@@ -91,13 +105,21 @@ unsafe extern "C" fn open(_: *mut sqlite3_vfs, name: *const c_char, file: *mut s
             let database = ffi::sqlite3_database_file_object(name);
             // Without this capability (on by default), SQLite pads commits with extra frames,
             // which `wal_file` does not handle.
-            if unix!(xDeviceCharacteristics(database)) & ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE == 0 {
+            if unix!(xDeviceCharacteristics(database)) & ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE == 0
+            {
                 return SQLITE_OK;
             }
             (*state(database)).peer = file;
             (wal_file::methods(base), database)
         };
-        (*file).pMethods = Box::into_raw(Box::new(FileState { methods, unix, peer, last_frame: None, is_unsynced: false })).cast();
+        (*file).pMethods = Box::into_raw(Box::new(FileState {
+            methods,
+            unix,
+            peer,
+            last_frame: None,
+            is_unsynced: false,
+        }))
+        .cast();
         SQLITE_OK
     }
 }

@@ -18,7 +18,12 @@ pub(super) fn methods(base: sqlite3_io_methods) -> sqlite3_io_methods {
     sqlite3_io_methods { xWrite: Some(write), xSync: Some(sync), ..base }
 }
 
-unsafe extern "C" fn write(wal: *mut sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
+unsafe extern "C" fn write(
+    wal: *mut sqlite3_file,
+    bytes: *const c_void,
+    length: c_int,
+    offset: i64,
+) -> c_int {
     // SAFETY: `wal` is open and wrapped, and the arguments are forwarded unchanged.
     unsafe {
         if length == FRAME_HEADER_BYTES {
