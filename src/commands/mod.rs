@@ -4,11 +4,11 @@ mod agent;
 mod controllers;
 mod image;
 mod kubeconfig;
+mod kubectl;
 mod run;
 mod server;
 mod store;
 mod token;
-mod verbs;
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -81,7 +81,7 @@ async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Store(options) => store::execute(options.command).await?,
         Command::Image(options) => image::execute(options).await?,
         Command::Run(options) => return run::execute(options).await,
-        Command::Verb(verb) => return verbs::execute(verb).await,
+        Command::Verb(verb) => return kubectl::execute(verb).await,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use piecework_cli::run::{Request, run};
 
-use super::{controller_options, verbs};
+use super::{controller_options, kubectl};
 use crate::{
     cli::RunOptions,
     control_plane::{ControlPlane, config::ControlPlaneConfig, store::StoreConfig},
@@ -22,7 +22,7 @@ use crate::{
 pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
     let interrupts = signals::interrupts()?;
     if options.attach {
-        let client = verbs::client().await?;
+        let client = kubectl::client().await?;
         let namespace = options.namespace.unwrap_or_else(|| client.default_namespace().to_owned());
         let request = Request { file: options.file, namespace, is_ephemeral_server: false };
         return Ok(ExitCode::from(run(client, request, interrupts).await));

@@ -17,7 +17,7 @@ use piecework_client::{
     clock::{Clock, SystemClock},
 };
 
-use super::verbs;
+use super::kubectl;
 use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
     client::kubeconfig::{external_url, infer_config, load_config},
@@ -52,7 +52,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let pin = pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
-    let client = verbs::connect(config)?;
+    let client = kubectl::connect(config)?;
 
     let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
     let expires = if ttl.is_zero() {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use piecework_reconcile::{job::memory::BACKOFF_CAP, node};
+use piecework_reconcile::{job::state::BACKOFF_CAP, node};
 
 /// Default maximum backoff between Pod retries (six minutes, as on the Jobs page).
 pub const JOB_BACKOFF_CAP: Duration = BACKOFF_CAP.unsigned_abs();

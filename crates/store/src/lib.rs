@@ -40,13 +40,13 @@
 //! # }
 //! ```
 
+mod cache;
 mod copy;
 pub mod embedded;
 mod error;
 pub mod etcd;
 mod history;
 mod history_index;
-mod memory;
 mod model;
 mod record;
 mod store;

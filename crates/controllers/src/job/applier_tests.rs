@@ -29,7 +29,7 @@ use piecework_client::{
 use piecework_reconcile::{
     job::{
         Event as PlannedEvent, Plan, Settings, Stage, StatusWrite, conditions,
-        memory::BackoffRecord, template,
+        state::BackoffRecord, template,
     },
     ownership::{self, ObjectRef},
 };

@@ -37,7 +37,7 @@ use piecework_client::{
 };
 use piecework_fairness::flow_id;
 use piecework_reconcile::{
-    job::{BUILTIN_MANAGER, Settings, conditions, memory::observations, reconcile},
+    job::{BUILTIN_MANAGER, Settings, conditions, reconcile, state::observations},
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
 };

@@ -94,7 +94,7 @@ mod tests {
     use k8s_openapi::api::batch::v1::Job;
     use piecework_reconcile::job::{
         backoff,
-        memory::{EXPECTATION_TIMEOUT, LastFailure},
+        state::{EXPECTATION_TIMEOUT, LastFailure},
     };
 
     use super::*;

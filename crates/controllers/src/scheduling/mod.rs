@@ -4,8 +4,8 @@
 //! marks them unschedulable. Bindings are assumed until the watch confirms them, so no Pod is bound
 //! twice.
 
+mod deferred_reports;
 mod storage;
-mod unreported;
 
 use std::{
     collections::BTreeMap,
@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use deferred_reports::DeferredReports;
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -49,7 +50,6 @@ use piecework_scheduler::{
 use serde_json::{Value, json};
 use storage::{Storage, WriteOverlay};
 use tokio::{sync::Notify, time::Instant};
-use unreported::DeferredReports;
 
 use crate::{
     Tasks,

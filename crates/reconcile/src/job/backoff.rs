@@ -3,15 +3,15 @@
 //!
 //! A success resets the count to the failures in the same sync that finished strictly later. An
 //! external Pod deletion resets it to zero, unless another Pod failed in the preceding 10 s
-//! (`memory::RESET_WINDOW`). Pods that are being deleted never increase the delay.
+//! (`state::RESET_WINDOW`). Pods that are being deleted never increase the delay.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::backoff_curve;
 
 use super::{
-    memory::{BackoffRecord, LastFailure, Settings},
     pods,
+    state::{BackoffRecord, LastFailure, Settings},
 };
 use crate::ownership;
 

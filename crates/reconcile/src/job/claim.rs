@@ -12,8 +12,8 @@ use k8s_openapi::{
 };
 
 use super::{
-    memory::TrackedState,
     pod_summary::{self, PodSummary},
+    state::TrackedState,
 };
 use crate::{
     label_selector,

@@ -195,7 +195,7 @@ fn add_index_env_var(container: &mut Container) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::job::{memory::TrackedState, test_cluster::TestCluster};
+    use crate::job::{state::TrackedState, test_cluster::TestCluster};
 
     fn progress(limit: i32, completed: &str, failed: &str) -> Progress {
         Progress {

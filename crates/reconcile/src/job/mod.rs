@@ -12,7 +12,6 @@ pub mod creation;
 pub mod failure_policy;
 pub mod index_set;
 pub mod indexed;
-pub mod memory;
 pub mod orphan;
 pub mod outcome;
 pub mod per_index;
@@ -22,6 +21,7 @@ pub mod pods;
 pub mod replacement;
 pub mod scaling;
 mod snapshot;
+pub mod state;
 pub mod status;
 pub mod success_policy;
 pub mod supported;
@@ -50,8 +50,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-pub use memory::{Observation, Settings, TrackedState};
 pub use plan::{Event, Plan, Problem, Stage, StatusWrite};
+pub use state::{Observation, Settings, TrackedState};
 use sync::JobSync;
 
 /// The value of `spec.managedBy` that means the built-in controller (4.14).

@@ -3,7 +3,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
-use super::{conditions, is_managed, memory::Settings};
+use super::{conditions, is_managed, state::Settings};
 use crate::{
     label_selector,
     ownership::{self, TRACKING_FINALIZER},

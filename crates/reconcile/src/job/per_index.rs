@@ -13,9 +13,9 @@ use super::{
     failure_policy::{self, Verdict},
     index_set::IndexSet,
     indexed::Progress,
-    memory::Settings,
     pod_summary::{PodSummary, State},
     pods,
+    state::Settings,
 };
 
 /// Annotation: failures of this index before the Pod was created.

@@ -7,7 +7,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobStatus, core::v1::Pod};
 
-use super::memory::BackoffRecord;
+use super::state::BackoffRecord;
 use crate::ownership::ObjectRef;
 
 /// The actions computed by one reconciliation.

@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 
-use super::{indexed, memory::TrackedState, pods, replacement};
+use super::{indexed, pods, replacement, state::TrackedState};
 use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
 
 /// The lifecycle state of a Pod.

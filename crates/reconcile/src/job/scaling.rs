@@ -10,10 +10,11 @@ use super::{
     backoff,
     index_set::IndexSet,
     indexed::{self, Progress},
-    memory::{BackoffRecord, Settings},
     per_index,
     pod_summary::PodSummary,
-    pods, replacement, suspend,
+    pods, replacement,
+    state::{BackoffRecord, Settings},
+    suspend,
 };
 
 /// Maximum Pods created or deleted in one sync (spec/jobs.md appendix B).
@@ -208,7 +209,7 @@ mod tests {
     use k8s_openapi::api::core::v1::PodStatus;
 
     use super::*;
-    use crate::{job::memory::TrackedState, ownership::TRACKING_FINALIZER};
+    use crate::{job::state::TrackedState, ownership::TRACKING_FINALIZER};
 
     #[test]
     fn computes_desired_pods() {

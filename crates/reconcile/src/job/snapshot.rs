@@ -9,10 +9,10 @@ use super::{
     failure_policy::{self, Verdict},
     index_set::IndexSet,
     indexed::{self, Progress},
-    memory::BackoffRecord,
     outcome, per_index,
     pod_summary::{self, PodSummary, State},
     pods,
+    state::BackoffRecord,
     sync::JobSync,
 };
 use crate::ownership;

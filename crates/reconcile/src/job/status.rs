@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
 
-use super::{memory::BackoffRecord, plan::Plan};
+use super::{plan::Plan, state::BackoffRecord};
 
 /// The stored status after the stages planned so far.
 pub struct PlannedStatus(pub JobStatus);

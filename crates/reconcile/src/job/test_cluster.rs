@@ -552,7 +552,7 @@ impl TestCluster {
         for _ in 0..pod_changes {
             let Some((uid, new)) = self.pod_changes.pop_front() else { break };
             let old = self.cached_pods.get(&uid);
-            for observation in memory::observations(old, new.as_ref(), self.now) {
+            for observation in state::observations(old, new.as_ref(), self.now) {
                 self.state.record(observation);
             }
             match new {

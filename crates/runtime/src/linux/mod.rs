@@ -76,7 +76,7 @@ struct Shared {
     /// A cache of sandbox IDs by container ID. The directories are authoritative.
     index: Mutex<BTreeMap<String, String>>,
     /// Report channels of the shims started by this process, by container ID.
-    reports: Mutex<BTreeMap<String, containers::launch::Reports>>,
+    reports: Mutex<BTreeMap<String, containers::handle::Reports>>,
     /// The waiter count per container, and its exit if its directory has been removed.
     waiters: Mutex<BTreeMap<String, (usize, Option<Exit>)>>,
 }

@@ -39,8 +39,8 @@ use sqlite::{
 };
 
 use crate::{
+    cache::SharedCache,
     error::Error,
-    memory::SharedCache,
     model::{Committed, Entry, Page, Revision, Transaction, Usage},
     store::Store,
     watch::{HistorySource, Watch},

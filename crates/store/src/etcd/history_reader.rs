@@ -4,8 +4,8 @@
 //! fails with `Compacted`.
 
 use crate::{
+    cache::SharedCache,
     error::Error,
-    memory::SharedCache,
     model::{Change, Revision},
     watch::{CHANGES_PER_READ, HistorySource},
 };

@@ -44,8 +44,8 @@ use tokio::{
 use writer::Writer;
 
 use crate::{
+    cache::{Cache, PreviousStates, SharedCache},
     error::Error,
-    memory::{Cache, PreviousStates, SharedCache},
     model::{Committed, Entry, Page, Revision, Transaction, Usage},
     store::Store,
     watch::Watch,

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{endpoints::Endpoints, layout::Layout, options::STALL_TIMEOUT, proto::KeyValue};
 use crate::{
-    embedded::MonotonicClock, error::Error, history::HistoryLimits, memory::SharedCache,
+    cache::SharedCache, embedded::MonotonicClock, error::Error, history::HistoryLimits,
     model::Revision,
 };
 

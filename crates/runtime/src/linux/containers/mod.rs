@@ -5,7 +5,7 @@
 
 pub(super) mod attach;
 pub(super) mod exec;
-pub(super) mod launch;
+pub(super) mod handle;
 pub(super) mod propagation;
 mod pty;
 pub(crate) mod rlimits;
@@ -24,7 +24,7 @@ use std::{
 use piecework_fs::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::launch::{ContainerHandle, Reports};
+use self::handle::{ContainerHandle, Reports};
 use super::{
     Shared,
     cgroup::{Layout, hierarchy},
@@ -158,7 +158,7 @@ impl Shared {
                     super::blocking(move || shared.spawn_shim(&handle)).await?
                 }
             };
-            let mut reports = launch::watch_reports(report, self.spawner.idle())?;
+            let mut reports = handle::watch_reports(report, self.spawner.idle())?;
             match timeout(START_TIMEOUT, reports.changed()).await {
                 Ok(Ok(())) => {
                     self.reports().insert(handle.intent.spec.id.clone(), reports);
@@ -270,7 +270,7 @@ impl Shared {
         });
         earlier.sort_by_key(|handle| Reverse(handle.intent.spec.attempt));
         for (index, ContainerHandle { directory, intent }) in earlier.into_iter().enumerate() {
-            if launch::recorded_exit(&directory)?.is_none() {
+            if handle::recorded_exit(&directory)?.is_none() {
                 continue;
             }
             // Not reusable, because this attempt's record still refers to it.
@@ -400,7 +400,7 @@ impl Shared {
         }
         // Wait asynchronously: hundreds of processes may be stuck on an unresponsive filesystem.
         for (container, pidfd) in dying {
-            launch::wait_killed(&container, pidfd).await?;
+            handle::wait_killed(&container, pidfd).await?;
         }
         step(false).await.map(drop)
     }
@@ -464,7 +464,7 @@ fn partition_exited(sandbox: &Path) -> Result<(Exits, Vec<ContainerHandle>), Err
     let (mut exited, mut live) = (Vec::new(), Vec::new());
     for id in list_names(&directory)? {
         let container = directory.join(&id);
-        match launch::recorded_exit(&container)? {
+        match handle::recorded_exit(&container)? {
             Some(exit) => exited.push((id, exit)),
             None => live.extend(ContainerHandle::open(container)?),
         }
@@ -489,7 +489,7 @@ pub(super) fn terminate_all(
         }
     }
     for (id, _) in &exits {
-        launch::wait_for_shim(&sandbox.join(directories::CONTAINERS).join(id))?;
+        handle::wait_for_shim(&sandbox.join(directories::CONTAINERS).join(id))?;
     }
     for handle in live {
         exits.push((handle.intent.spec.id.clone(), handle.finalize(host.layout)?));

@@ -22,7 +22,7 @@ use super::pool::IdleShims;
 use crate::{
     Error,
     error::Context as _,
-    linux::{LinuxOptions, containers::launch::ContainerHandle},
+    linux::{LinuxOptions, containers::handle::ContainerHandle},
 };
 
 /// Request tag, followed by a container directory.

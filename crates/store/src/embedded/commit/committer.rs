@@ -19,6 +19,7 @@ use super::{
     staging::{StagedGroup, Staging},
 };
 use crate::{
+    cache::SharedCache,
     embedded::{
         group_sizes::GroupSizes,
         options::{
@@ -32,7 +33,6 @@ use crate::{
         },
     },
     error::Error,
-    memory::SharedCache,
     model::{Committed, Op, Revision, Transaction},
     record::RecordedChange,
 };

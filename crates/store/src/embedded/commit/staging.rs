@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
+    cache::Cache,
     error::Error,
-    memory::Cache,
     model::{Change, Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys},
     record::{RecordedChange, StoredEntry},
 };

@@ -19,9 +19,9 @@ use super::{
     vfs,
 };
 use crate::{
+    cache::Cache,
     embedded::options::{MAX_REBUILD_BYTES, MAX_UNUSED_BYTES, VACUUM_STEP_BYTES, WAL_LIMIT_BYTES},
     error::Error,
-    memory::Cache,
     model::Revision,
     record::{ChangeLocation, Gap, RecordedChange, StoredEntry},
 };

@@ -14,8 +14,8 @@ use rusqlite::{CachedStatement, Connection, OptionalExtension, Row};
 
 use super::database::connect;
 use crate::{
+    cache::{PreviousStates, SharedCache},
     error::Error,
-    memory::{PreviousStates, SharedCache},
     model::{Change, Entry, Revision},
     record::ChangeLocation,
     watch::{CHANGES_PER_READ, HistorySource, ReplayBatch},
