@@ -219,7 +219,12 @@ impl<K: Codec + Clone> Api<K> {
         params: &PatchParams,
         patch: &Patch<impl Serialize>,
     ) -> Result<K> {
-        self.fetch(self.raw.request.patch(name, params, patch)).await
+        let request = if self.raw.metadata_only {
+            self.raw.request.patch_metadata(name, params, patch)
+        } else {
+            self.raw.request.patch(name, params, patch)
+        };
+        self.fetch(request).await
     }
 
     /// Patches the status of an object.
@@ -299,4 +304,30 @@ fn decode<T: Codec>(text: &str) -> Result<T> {
 
 fn encode(object: &impl Codec) -> Result<Vec<u8>> {
     object.to_json().map_err(Error::SerdeError)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn metadata_api_requests_only_metadata() {
+        // Echo the `Accept` header as the object's name.
+        let echo = tower::service_fn(|request: http::Request<Body>| async move {
+            let accept = request.headers()[http::header::ACCEPT].to_str().unwrap();
+            let body = json!({"metadata": {"name": accept}}).to_string().into_bytes();
+            Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(body)))
+        });
+        let api = Api::<Pod>::namespaced(Client::new(echo, "ns"), "ns").to_metadata_api();
+        let fetched = api.get("p").await;
+        let patched = api.patch("p", &PatchParams::default(), &Patch::Merge(json!({}))).await;
+        for result in [fetched, patched] {
+            let accept = result.unwrap().metadata.name.unwrap();
+            assert!(accept.contains("as=PartialObjectMetadata"), "{accept}");
+        }
+    }
 }
