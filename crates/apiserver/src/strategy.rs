@@ -353,5 +353,8 @@ mod tests {
         for kind in kinds::served().filter(|kind| kind.subresource("proxy").is_some()) {
             assert!(KindStrategy::for_kind(kind).proxy_target.is_some(), "{}", kind.kind);
         }
+        for kind in kinds::served().filter(|kind| kind.group == "rbac.authorization.k8s.io") {
+            assert!(KindStrategy::for_kind(kind).escalation_check.is_some(), "{}", kind.kind);
+        }
     }
 }

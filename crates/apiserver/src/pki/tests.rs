@@ -58,9 +58,19 @@ fn regenerates_damaged_server_certificate() {
                 && path.extension().unwrap() == "key"
         })
         .unwrap();
-    std::fs::write(&key, KeyPair::generate().unwrap().serialize_pem()).unwrap();
-    pki.server_config(&[]).unwrap();
-    assert_ne!(std::fs::read_to_string(&key).unwrap(), "");
+    let mismatched_key = KeyPair::generate().unwrap().serialize_pem();
+    for damaged in [mismatched_key.as_str(), "not a key", ""] {
+        std::fs::write(&key, damaged).unwrap();
+        let served = pki.server_certificates(&[]).unwrap().valid_at(clock::now());
+        let key_pem = std::fs::read_to_string(&key).unwrap();
+        let certificate_pem = std::fs::read_to_string(key.with_extension("crt")).unwrap();
+        assert_ne!(key_pem, damaged, "the key was not replaced");
+        assert_eq!(served.cert[0], certificate_der(&certificate_pem).unwrap());
+        assert!(
+            IssuedCertificate::parse(&(certificate_pem, key_pem)).is_ok(),
+            "the stored key does not match the stored certificate"
+        );
+    }
 }
 
 #[test]
