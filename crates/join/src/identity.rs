@@ -102,6 +102,11 @@ impl Identity {
         self.not_before <= now
     }
 
+    /// Returns the length of the validity period.
+    pub(crate) fn lifetime(&self) -> std::time::Duration {
+        self.not_after.duration_since(self.not_before).unsigned_abs()
+    }
+
     /// Returns the time `percent` of the way through the validity period.
     pub fn renew_at(&self, percent: i64) -> Timestamp {
         let (from, to) = (self.not_before.as_second(), self.not_after.as_second());

@@ -43,10 +43,9 @@ pub(crate) async fn run(
         }) {
             Ok(issued) => {
                 backoff.reset();
+                let cooldown = renewal_cooldown(&issued);
                 current.set(issued);
-                // Avoid a renewal loop if the local clock is so far ahead that the new certificate
-                // looks due.
-                tokio::time::sleep(limits::RENEWAL_CHECK_INTERVAL).await;
+                tokio::time::sleep(cooldown).await;
             }
             Err(error) => {
                 tracing::warn!(
@@ -58,6 +57,14 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+/// Returns how long to keep a new certificate before checking whether it is due.
+///
+/// This prevents a renewal loop if the local clock is so far ahead that every certificate looks
+/// due. It scales with the lifetime so that short-lived certificates are renewed in time.
+fn renewal_cooldown(identity: &Identity) -> Duration {
+    (identity.lifetime() / 10).clamp(limits::RETRY_CAP, limits::RENEWAL_CHECK_INTERVAL)
 }
 
 /// Returns whether the certificate is not yet valid because the issuer's clock was ahead.
@@ -101,5 +108,23 @@ async fn obtain(membership: &Membership, purpose: Purpose) -> Result<Identity, E
                  this host's clock: restart with a token (--token-file)"
             ))
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn cooldown_scales_with_certificate_lifetime() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        for (lifetime, expected) in [(1, 10), (600, 60), (3600, 360), (365 * 24 * 3600, 3600)] {
+            let mut params = rcgen::CertificateParams::default();
+            params.not_after = params.not_before + Duration::from_secs(lifetime);
+            let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
+            let cooldown = renewal_cooldown(&Identity::parse(&pem).unwrap());
+            assert_eq!(cooldown, Duration::from_secs(expected), "lifetime of {lifetime} s");
+        }
     }
 }
