@@ -5,6 +5,7 @@ use std::{pin::pin, time::Duration};
 
 use futures::StreamExt;
 use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
 
 use super::select::{SelectedObject, Selection, select};
 use crate::{
@@ -40,7 +41,7 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
             options.cascade
         ));
     }
-    if options.force && options.grace_period == 0 {
+    if options.force {
         context.terminal.error(
             "Warning: Immediate deletion does not wait for confirmation that the running resource \
              has been terminated. The resource may continue to run on the cluster indefinitely.",
@@ -55,11 +56,7 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     for object in selected {
         match context.server.delete(&object.path(), &body).await {
             Ok(response) => {
-                let verb = if options.force && options.grace_period == 0 {
-                    "force deleted"
-                } else {
-                    "deleted"
-                };
+                let verb = if options.force { "force deleted" } else { "deleted" };
                 context.terminal.report(&match options.output.as_deref() {
                     Some(_) => format!("{}\n", object.qualified_name()),
                     None => {
@@ -81,11 +78,19 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
         }
     }
     if options.wait {
-        let timeout = if options.timeout.is_zero() { None } else { Some(options.timeout) };
+        let limit = if options.timeout.is_zero() { Duration::MAX } else { options.timeout };
+        let start = Instant::now();
         for (object, uid) in &pending {
-            if let Err(failure) = wait_for_deletion(context, object, uid, timeout).await {
-                failures.push(failure);
-            }
+            let remaining = limit.saturating_sub(start.elapsed());
+            let Ok(result) = timeout(remaining, wait_for_deletion(context, object, uid)).await
+            else {
+                let name = object.qualified_name();
+                let message = format!("timed out waiting for the deletion of {name}");
+                failures.push(Failure::usage(message));
+                // The timeout covers all objects, so there is no time left to check the others.
+                break;
+            };
+            failures.extend(result.err());
         }
     }
     Failure::combine(failures)
@@ -122,42 +127,27 @@ fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
 ///
 /// # Errors
 ///
-/// Fails if the watch fails or `timeout` expires.
+/// Fails if the watch fails.
 pub async fn wait_for_deletion(
     context: &Context,
     object: &SelectedObject,
     uid: &str,
-    timeout: Option<Duration>,
 ) -> Result<(), Failure> {
-    let waiting = async {
-        let mut changes = pin!(follow(&context.server, &object.watch_path()));
-        let is_target = |item: &Value| {
-            item["metadata"]["name"] == *object.name
-                && (uid.is_empty() || item["metadata"]["uid"] == *uid)
-        };
-        while let Some(change) = changes.next().await {
-            let is_deleted = match change? {
-                Change::Listed(items) => !items.iter().any(is_target),
-                Change::Deleted(item) => is_target(&item),
-                // A different UID means that the object was deleted and recreated.
-                Change::Changed(item) => {
-                    item["metadata"]["name"] == *object.name && !is_target(&item)
-                }
-            };
-            if is_deleted {
-                return Ok(());
-            }
-        }
-        Ok(())
+    let mut changes = pin!(follow(&context.server, &object.watch_path()));
+    let is_target = |item: &Value| {
+        item["metadata"]["name"] == *object.name
+            && (uid.is_empty() || item["metadata"]["uid"] == *uid)
     };
-    match timeout {
-        None => waiting.await,
-        Some(timeout) => match tokio::time::timeout(timeout, waiting).await {
-            Ok(result) => result,
-            Err(_) => Err(Failure::usage(format!(
-                "timed out waiting for the deletion of {}",
-                object.qualified_name()
-            ))),
-        },
+    while let Some(change) = changes.next().await {
+        let is_deleted = match change? {
+            Change::Listed(items) => !items.iter().any(is_target),
+            Change::Deleted(item) => is_target(&item),
+            // A different UID means that the object was deleted and recreated.
+            Change::Changed(item) => item["metadata"]["name"] == *object.name && !is_target(&item),
+        };
+        if is_deleted {
+            return Ok(());
+        }
     }
+    Ok(())
 }

@@ -218,7 +218,6 @@ async fn wait_until(
                 context,
                 object,
                 found["metadata"]["uid"].as_str().unwrap_or_default(),
-                None,
             )
             .await
             .map(|()| WaitOutcome::Met),

@@ -289,6 +289,30 @@ async fn delete_by_name_file_and_label() {
     assert!(output.code == 1 && output.err.contains("no name was specified"), "{output:?}");
 }
 
+#[tokio::test]
+async fn force_delete_warns_with_or_without_grace_period() {
+    let harness = TestServer::new().await;
+    for line in ["delete job pi --force", "delete job pi --force --grace-period=0"] {
+        harness.run_ok(&format!("apply -f {}", harness.pi())).await;
+        let output = harness.run(line).await;
+        assert_eq!((output.code, output.out.as_str()), (0, "job.batch \"pi\" force deleted\n"));
+        assert!(output.err.starts_with("Warning: Immediate deletion"), "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn delete_timeout_covers_all_objects() {
+    let harness = TestServer::new().await;
+    for name in ["a", "b"] {
+        let metadata = json!({"name": name, "finalizers": ["example.com/hold"]});
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+        harness.server.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
+    }
+    let output = harness.run("delete configmap a b --timeout=10ms").await;
+    assert_eq!(output.out, "configmap \"a\" deleted\nconfigmap \"b\" deleted\n");
+    assert_eq!((output.code, output.err.matches("timed out").count()), (1, 1), "{output:?}");
+}
+
 /// Simulates stdout after a reader such as `head` has exited.
 struct BrokenPipe;
 

@@ -110,7 +110,7 @@ async fn remove(context: &Context, jobs: &[CreatedJob]) -> Result<(), Failure> {
         }
     }
     for job in jobs {
-        wait_for_deletion(context, &job.object, &job.uid, None).await?;
+        wait_for_deletion(context, &job.object, &job.uid).await?;
         wait_for_pod_deletion(context, job).await?;
     }
     Ok(())
