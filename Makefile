@@ -35,7 +35,7 @@ unit: ## Run the unit tests
 doc: ## Build the API documentation and fail on broken links
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(WORKSPACE) --no-deps
 
-test: ## Run everything that CI runs
+test: ## Run all tests and the demo
 	@scripts/setup build check run test
 	scripts/test
 
