@@ -39,7 +39,7 @@ impl<S: Subscriber> Layer<S> for CrashPoint {
                 && format!("{value:?}") == self.stage
                 && self.remaining.fetch_sub(1, Ordering::Relaxed) == 1
             {
-                // It does not return.
+                // SIGKILL terminates the process before `raise` returns.
                 let _ = raise(Signal::SIGKILL);
             }
         });

@@ -63,7 +63,7 @@ pub enum Error {
     #[error("{0}")]
     Config(String),
     /// The server URL is not of the form `https://HOST[:PORT]`.
-    #[error("{0:?} is not an address like https://10.0.0.1:6443")]
+    #[error("invalid server URL {0:?}; expected a URL such as https://10.0.0.1:6443")]
     InvalidServerUrl(String),
     /// A certificate is not valid X.509.
     #[error("invalid certificate: {0}")]

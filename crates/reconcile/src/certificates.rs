@@ -140,7 +140,7 @@ fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String])
             && !is_service
             && !reserved.iter().any(|text| text.eq_ignore_ascii_case(requested))
     };
-    let own: Vec<IpAddr> = addresses(node)
+    let node_ips: Vec<IpAddr> = addresses(node)
         .filter(|(kind, _)| matches!(*kind, "InternalIP" | "ExternalIP"))
         .filter_map(|(_, text)| canonical(text))
         .collect();
@@ -153,7 +153,7 @@ fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String])
             !in_use.contains(&requested)
         };
         let is_service = matches!(requested, IpAddr::V4(address) if cluster_ip::in_range(address));
-        own.contains(&requested) && free && !is_service && !requested.is_unspecified()
+        node_ips.contains(&requested) && free && !is_service && !requested.is_unspecified()
     };
     names.dns.iter().all(is_name) && names.addresses.iter().all(is_address)
 }

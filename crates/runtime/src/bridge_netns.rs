@@ -30,7 +30,7 @@ pub(crate) fn set_namespace(namespace: File) {
     let _ = BRIDGE.set(BridgeNamespace { namespace, pod_range: RwLock::default() });
 }
 
-/// Whether the Pods' bridge is in another network namespace than this process.
+/// Returns whether the Pods' bridge is in another network namespace than this process.
 pub(crate) fn is_separate() -> bool {
     BRIDGE.get().is_some()
 }

@@ -79,7 +79,7 @@ pub fn has_required_anti_affinity(pod: &Pod) -> bool {
     !terms(pod, false).0.is_empty()
 }
 
-/// Whether a required anti-affinity term of either Pod selects the other.
+/// Returns whether a required anti-affinity term of either Pod selects the other.
 pub fn conflicts(pod: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
     let avoids = |owner: &Pod, target: &Pod| {
         terms(owner, false).0.iter().any(|term| term_matches(term, owner, target, namespaces))

@@ -147,7 +147,7 @@ impl<'a> DomainCounts<'a> {
     }
 }
 
-/// Whether `other` counts towards a spread constraint of `pod`.
+/// Returns whether `other` counts towards a spread constraint of `pod`.
 pub fn competes(pod: &Pod, other: &Pod) -> bool {
     let mut constraints =
         pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());

@@ -1,4 +1,4 @@
-//! What a test needs from the host.
+//! Host requirements of tests.
 //!
 //! These checks share no code with piecework, so a defect in its own host detection fails tests
 //! instead of skipping them.

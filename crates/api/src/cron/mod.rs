@@ -51,7 +51,7 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// Whether the hour field excludes at least one hour of the day.
+    /// Returns whether the hour field excludes at least one hour of the day.
     pub fn has_fixed_hours(&self) -> bool {
         (0..24).any(|hour| self.hours >> hour & 1 == 0)
     }
@@ -76,7 +76,7 @@ pub enum ScheduleError {
     Field { message: String, item: String },
     #[error("unrecognized descriptor: {0}")]
     Macro(String),
-    #[error("failed to parse duration @every {0}: {why}", why = duration::error_message(.0))]
+    #[error("failed to parse duration @every {0}: {reason}", reason = duration::error_message(.0))]
     Interval(String),
     /// A time zone prefix without a schedule. Upstream's parser panics and reports this message.
     #[error("invalid schedule format: runtime error: slice bounds out of range [:-1]")]

@@ -74,12 +74,12 @@ impl Components {
     pub(super) fn finish(self) -> Map {
         self.used
             .into_iter()
-            .filter_map(|name| schema_of(&name).map(|schema| (name, schema)))
+            .filter_map(|name| build_named_schema(&name).map(|schema| (name, schema)))
             .collect()
     }
 }
 
-fn schema_of(name: &str) -> Option<Value> {
+fn build_named_schema(name: &str) -> Option<Value> {
     if let Some((_, value)) = VALUES.iter().find(|(value, _)| *value == name) {
         let mut schema = value();
         let description = descriptions::for_definition(name);

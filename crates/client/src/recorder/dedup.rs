@@ -48,7 +48,7 @@ pub(super) fn object_hash(object: &ObjectReference) -> Fnv {
     hash
 }
 
-/// The 128-bit FNV-1a hash: the same on every machine and in every build, unlike the standard
+/// The 128-bit FNV-1a hash: stable across hosts and builds, unlike the standard
 /// library's.
 pub(super) struct Fnv(pub(super) u128);
 

@@ -328,7 +328,7 @@ pub fn parse_configuration(bytes: &[u8], layers: usize) -> Result<Configuration,
 fn check_descriptor(descriptor: &Descriptor) -> Result<(), Error> {
     checked_digest(&descriptor.digest).map(|_| ()).ok_or_else(|| {
         Error::Invalid(format!(
-            "the digest {:?} is not sha256: and 64 hexadecimal digits",
+            "the digest {:?} must be `sha256:` followed by 64 hex digits",
             descriptor.digest
         ))
     })

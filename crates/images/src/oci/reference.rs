@@ -89,11 +89,9 @@ impl Reference {
             validate_component(part).map_err(invalid)?;
         }
         let version = match (digest, tag) {
-            (Some(digest), _) => {
-                Version::Digest(checked_digest(digest).ok_or_else(|| {
-                    invalid("the digest is not sha256: and 64 hexadecimal digits")
-                })?)
-            }
+            (Some(digest), _) => Version::Digest(checked_digest(digest).ok_or_else(|| {
+                invalid("the digest must be `sha256:` followed by 64 hex digits")
+            })?),
             (None, Some(tag)) => {
                 let mut letters = tag.chars();
                 let first_ok =

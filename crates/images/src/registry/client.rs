@@ -81,7 +81,7 @@ impl Repository {
         &self.endpoint.host
     }
 
-    /// Whether any request has succeeded, which makes later failures worth a retry.
+    /// Returns whether any request has succeeded, which makes later failures worth a retry.
     pub fn has_succeeded(&self) -> bool {
         self.has_succeeded.load(Ordering::Relaxed)
     }
@@ -423,7 +423,7 @@ impl Repository {
     }
 }
 
-/// Whether `target` has the origin of `original`, or is its upgrade from port 80 to HTTPS.
+/// Returns whether `target` has the origin of `original`, or is its upgrade from port 80 to HTTPS.
 fn is_same_server(original: &Url, target: &Url) -> bool {
     let is_upgrade = target.scheme() == "https"
         && target.host() == original.host()

@@ -51,7 +51,7 @@ impl RegistryError {
         }
     }
 
-    /// Whether the registry is overloaded: the statuses that containerd retries.
+    /// Returns whether the registry is overloaded: the statuses that containerd retries.
     pub fn is_overload(&self) -> bool {
         matches!(
             self,
@@ -170,7 +170,7 @@ fn explain_certificate_error(error: &reqwest::Error, registry: &str) -> Option<S
     Some(format!("the certificate of the registry {registry} was rejected ({cause}); {advice}"))
 }
 
-/// Whether the server responded to a TLS handshake with something other than TLS.
+/// Returns whether the server responded to a TLS handshake with something other than TLS.
 pub fn is_plain_http(error: &reqwest::Error) -> bool {
     matches!(
         find_tls_error(error),

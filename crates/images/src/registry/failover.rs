@@ -56,7 +56,7 @@ impl<'a> Failover<'a> {
         Self { reference, pull_secrets, sources: endpoints.into_iter().map(to_source).collect() }
     }
 
-    /// Whether tags and content may have to come from different endpoints.
+    /// Returns whether tags and content may have to come from different endpoints.
     pub fn has_split_capabilities(&self) -> bool {
         self.sources.iter().any(|source| {
             source.endpoint.can(Capability::Pull) != source.endpoint.can(Capability::Resolve)

@@ -118,7 +118,7 @@ impl Drop for StagingDir {
 const LAYER_FILES: &str = "fs";
 
 /// Returns the hex part of a digest, validating it because it is used as a path.
-fn hex_of(digest: &str) -> Result<&str, Error> {
+fn digest_hex(digest: &str) -> Result<&str, Error> {
     // All algorithms share one directory; their digests differ in length.
     digest::parse(digest)
         .map(|_| digest::strip_algorithm(digest))
@@ -211,7 +211,7 @@ impl Content {
     ///
     /// Fails if `digest` is invalid.
     pub fn blob_path(&self, digest: &str) -> Result<PathBuf, Error> {
-        Ok(self.root.join("blobs/sha256").join(hex_of(digest)?))
+        Ok(self.root.join("blobs/sha256").join(digest_hex(digest)?))
     }
 
     /// Returns whether the blob exists with this size. A different size indicates a torn write.
@@ -345,7 +345,7 @@ impl Content {
             chain.update(diff_id);
             candidates.push([
                 layers.join(hex::encode(chain.clone().finalize())),
-                layers.join(hex_of(diff_id)?),
+                layers.join(digest_hex(diff_id)?),
             ]);
         }
         Ok(candidates)
@@ -647,10 +647,10 @@ impl Content {
                 // A corrupt image keeps nothing alive.
                 Err(_) => continue,
             };
-            blobs.insert(hex_of(&target.manifest)?.to_string());
-            blobs.insert(hex_of(&manifest.config.digest)?.to_string());
+            blobs.insert(digest_hex(&target.manifest)?.to_string());
+            blobs.insert(digest_hex(&manifest.config.digest)?.to_string());
             for layer in &manifest.layers {
-                blobs.insert(hex_of(&layer.digest)?.to_string());
+                blobs.insert(digest_hex(&layer.digest)?.to_string());
             }
             for candidate in self.layer_paths(&configuration.rootfs.diff_ids)?.iter().flatten() {
                 layers

@@ -64,14 +64,14 @@ pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImag
         skipped: choose_platform(index, architecture()).err(),
     };
     let mut images: Vec<LayoutImage> = Vec::new();
-    for entry in entries.iter().filter(|entry| name_of(entry).is_some()) {
-        if !images.iter().any(|image| image.name == name_of(entry)) {
+    for entry in entries.iter().filter(|entry| entry_name(entry).is_some()) {
+        if !images.iter().any(|image| image.name == entry_name(entry)) {
             images.extend(scan.resolve(entry)?);
         }
     }
     if images.is_empty() {
         let mut unnamed = Vec::new();
-        for entry in entries.iter().filter(|entry| name_of(entry).is_none()) {
+        for entry in entries.iter().filter(|entry| entry_name(entry).is_none()) {
             unnamed.extend(scan.resolve(entry)?.map(|image| (rank(entry), image)));
         }
         unnamed.retain(|(_, image)| !scan.children.contains(&image.digest));
@@ -89,7 +89,7 @@ pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImag
     Ok(images)
 }
 
-fn name_of(entry: &Descriptor) -> Option<EntryName> {
+fn entry_name(entry: &Descriptor) -> Option<EntryName> {
     let annotation =
         |key: &str| entry.annotations.get(key).filter(|name| !name.is_empty()).cloned();
     match (annotation(ANNOTATION_NAME), annotation(ANNOTATION_REF_NAME)) {
@@ -124,7 +124,7 @@ impl Scan<'_> {
                     Document::Manifest(manifest) => match manifest.ensure_image() {
                         Ok(()) => {
                             return Ok(Some(LayoutImage {
-                                name: name_of(entry),
+                                name: entry_name(entry),
                                 digest: entry.digest.clone(),
                                 descriptor,
                                 manifest,
@@ -136,7 +136,8 @@ impl Scan<'_> {
             match child {
                 Ok(child) => descriptor = child,
                 Err(reason) => {
-                    if let Some(EntryName::Reference(name) | EntryName::Tag(name)) = name_of(entry)
+                    if let Some(EntryName::Reference(name) | EntryName::Tag(name)) =
+                        entry_name(entry)
                     {
                         tracing::warn!(name, %reason, "skipping an entry of the layout");
                     }

@@ -228,7 +228,7 @@ async fn rejects_corrupt_layouts_without_leftovers() {
                 )
                 .unwrap();
             },
-            "64 hexadecimal",
+            "64 hex digits",
         ),
     ];
     for (name, damage, expected) in cases {

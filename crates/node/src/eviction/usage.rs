@@ -76,16 +76,16 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
         storage_limits::volumes(pod).map(|volume| volume.name.clone()).collect();
     for volume in volumes {
         let path = context.paths.volumes(uid).join(&volume);
-        let size = size_of(path).await;
+        let size = measure_path(path).await;
         total.usage.volumes.insert(volume, size.bytes);
         total.inodes = total.inodes.saturating_add(size.inodes);
     }
     for (container, attempt) in latest_attempts(pod) {
-        let logs = size_of(context.paths.container_logs(pod, &container)).await;
+        let logs = measure_path(context.paths.container_logs(pod, &container)).await;
         // Only the writable layer counts, and only running containers have one.
         let writable_layer =
             match context.runtime.writable_layer(&container_id(uid, &container, attempt)).await {
-                Ok(Some(directory)) => size_of(directory).await,
+                Ok(Some(directory)) => measure_path(directory).await,
                 _ => Size::default(),
             };
         total.usage.containers.insert(container, logs.bytes.saturating_add(writable_layer.bytes));
@@ -103,7 +103,7 @@ fn latest_attempts(pod: &Pod) -> Vec<(String, u32)> {
         .collect()
 }
 
-async fn size_of(path: PathBuf) -> Size {
+async fn measure_path(path: PathBuf) -> Size {
     disk::run_blocking(move || disk_usage::measure(&path).unwrap_or_default())
         .await
         .unwrap_or_default()

@@ -52,7 +52,7 @@ impl Images {
         match self {
             Images::Store(store) => store.pull_with(reference, keyring).await,
             Images::Runtime(_) if host::is_host_image(reference) => Err(Error::Invalid(format!(
-                "the image {} needs piecework's own runtime",
+                "the image {} requires the embedded runtime",
                 host::NAME
             ))),
             Images::Runtime(runtime) => {

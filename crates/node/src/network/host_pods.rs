@@ -21,7 +21,7 @@ use piecework_api::pod::{condition, has_terminated, ports};
 
 use super::services::SERVICE_NAME;
 
-/// Whether the Pod shares the host's network namespace.
+/// Returns whether the Pod shares the host's network namespace.
 pub fn uses_host_network(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true))
 }
@@ -83,7 +83,9 @@ fn resolve_port(port: &ServicePort, pod: &PodSpec) -> Option<EndpointPort> {
     let number = match &port.target_port {
         Some(IntOrString::String(name)) => {
             ports(pod)
-                .find(|own| own.name.as_ref() == Some(name) && own.protocol == port.protocol)?
+                .find(|declared| {
+                    declared.name.as_ref() == Some(name) && declared.protocol == port.protocol
+                })?
                 .container_port
         }
         Some(IntOrString::Int(number)) => *number,

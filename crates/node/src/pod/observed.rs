@@ -488,7 +488,7 @@ impl Observed {
         self.containers.values_mut().flat_map(|container| container.attempts.values_mut())
     }
 
-    /// Whether the attempt ran in a sandbox that has since been replaced.
+    /// Returns whether the attempt ran in a sandbox that has since been replaced.
     pub fn predates_sandbox(&self, attempt: &Attempt) -> bool {
         attempt
             .sandbox_created_at

@@ -141,7 +141,7 @@ impl Record {
         record
     }
 
-    /// Whether the record holds state that must survive a reboot.
+    /// Returns whether the record holds state that must survive a reboot.
     pub fn needs_sync(&self) -> bool {
         self.attempts
             .values()

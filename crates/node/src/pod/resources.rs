@@ -100,10 +100,10 @@ pub fn container_resources(
 pub fn peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>) -> Option<i64> {
     let (mut sidecars, mut peak): (i64, i64) = (0, 0);
     for container in init_containers(spec) {
-        let own = sidecars.saturating_add(value_of(container)?);
-        peak = peak.max(own);
+        let with_sidecars = sidecars.saturating_add(value_of(container)?);
+        peak = peak.max(with_sidecars);
         if init_role(container) == Role::Sidecar {
-            sidecars = own;
+            sidecars = with_sidecars;
         }
     }
     let mut sum = sidecars;
@@ -117,8 +117,8 @@ pub fn peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>) -> Opt
 /// limit.
 pub fn pod_resources(spec: &PodSpec) -> Resources {
     let pod_limit = |name: &str, unit: fn(Quantity) -> i64| {
-        let own = nonzero_limit(spec.resources.as_ref(), name).map(unit);
-        own.or_else(|| {
+        let pod_level = nonzero_limit(spec.resources.as_ref(), name).map(unit);
+        pod_level.or_else(|| {
             peak(spec, |container| nonzero_limit(container.resources.as_ref(), name).map(unit))
         })
     };
@@ -167,10 +167,11 @@ impl Requests {
 
 /// Returns the Pod-level requests, falling back to the total of its containers.
 pub fn pod_requests(spec: &PodSpec) -> Requests {
-    let (own, total) = (|name| request(spec.resources.as_ref(), name), container_requests(spec));
+    let (pod_level, total) =
+        (|name| request(spec.resources.as_ref(), name), container_requests(spec));
     Requests {
-        cpu_millis: own("cpu").map_or(total.cpu_millis, |own| own.milli()),
-        memory_bytes: own("memory").map_or(total.memory_bytes, |own| own.value()),
+        cpu_millis: pod_level("cpu").map_or(total.cpu_millis, |quantity| quantity.milli()),
+        memory_bytes: pod_level("memory").map_or(total.memory_bytes, |quantity| quantity.value()),
         ..total
     }
 }
@@ -188,10 +189,10 @@ fn container_requests(spec: &PodSpec) -> Requests {
     };
     let (mut sidecars, mut peak) = (Requests::default(), Requests::default());
     for container in init_containers(spec) {
-        let own = sidecars.plus(value_of(container));
-        peak = peak.max(own);
+        let with_sidecars = sidecars.plus(value_of(container));
+        peak = peak.max(with_sidecars);
         if init_role(container) == Role::Sidecar {
-            sidecars = own;
+            sidecars = with_sidecars;
         }
     }
     spec.containers.iter().fold(sidecars, |sum, container| sum.plus(value_of(container))).max(peak)
@@ -214,12 +215,12 @@ fn container_oom_score(spec: &PodSpec, container: &Container, node_memory: i64) 
     let class = quality_of_service(spec);
     // Pod-level memory requests beyond the containers' total are split evenly among them.
     let surplus = request(spec.resources.as_ref(), "memory")
-        .map_or(0, |own| own.value() - container_requests(spec).memory_bytes);
+        .map_or(0, |quantity| quantity.value() - container_requests(spec).memory_bytes);
     let share = surplus.max(0) / all_containers(spec).count().max(1) as i64;
     let score = |container: &Container| {
-        let own =
+        let requested =
             request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
-        oom_score(class, own.saturating_add(share), node_memory)
+        oom_score(class, requested.saturating_add(share), node_memory)
     };
     let sidecar = init_role(container) == Role::Sidecar
         && init_containers(spec).iter().any(|init| init.name == container.name);

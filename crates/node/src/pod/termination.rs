@@ -183,10 +183,10 @@ fn termination_cause(
     ] {
         let Some(probe) = probe::get(container, kind) else { continue };
         if probe::verdict(&attempt.probes, kind) == Some(false) {
-            let own = probe.termination_grace_period_seconds.map(|seconds| seconds.max(0));
+            let probe_grace = probe.termination_grace_period_seconds.map(|seconds| seconds.max(0));
             return Some((
                 reason,
-                recorded_grace.or(own).unwrap_or_else(|| spec::own_grace_seconds(pod)),
+                recorded_grace.or(probe_grace).unwrap_or_else(|| spec::own_grace_seconds(pod)),
             ));
         }
     }
@@ -198,7 +198,7 @@ fn termination_cause(
 fn waits_for_others(pod_spec: &PodSpec, observed: &Observed, name: &str) -> bool {
     let order: Vec<(Role, &str)> =
         spec::roles(pod_spec).map(|(role, container)| (role, container.name.as_str())).collect();
-    let Some(own) = order
+    let Some(own_index) = order
         .iter()
         .position(|(_, other)| *other == name)
         .filter(|index| order[*index].0 == Role::Sidecar)
@@ -207,7 +207,9 @@ fn waits_for_others(pod_spec: &PodSpec, observed: &Observed, name: &str) -> bool
     };
     observed.live().any(|(other, ..)| {
         let index = order.iter().position(|(_, existing)| *existing == other);
-        index.is_some_and(|index| index != own && (order[index].0 != Role::Sidecar || index > own))
+        index.is_some_and(|index| {
+            index != own_index && (order[index].0 != Role::Sidecar || index > own_index)
+        })
     })
 }
 

@@ -87,7 +87,7 @@ pub enum ParseError {
     /// An entry names an unknown signal.
     #[
         error(
-            "unsupported eviction signal {:?}: it is one of {}",
+            "unsupported eviction signal {:?}: expected one of {}",
             .0,
             Signal::ALL.map(|signal| signal.name()).join(", ")
         )

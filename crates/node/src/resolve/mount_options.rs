@@ -17,7 +17,7 @@ pub fn apply(
     container: &Container,
 ) -> Result<(), ConfigError> {
     let privileged =
-        container.security_context.as_ref().and_then(|own| own.privileged) == Some(true);
+        container.security_context.as_ref().and_then(|security| security.privileged) == Some(true);
     for requested in container.volume_mounts.iter().flatten() {
         let volumes = spec.volumes.as_deref().unwrap_or_default();
         let is_host_path = volumes

@@ -103,9 +103,7 @@ pub fn projected(
             // Templates produce empty sources for disabled branches.
             Vec::new()
         } else {
-            return Err(ConfigError(format!(
-                "volume {volume:?} has a source that is not supported"
-            )));
+            return Err(ConfigError(format!("volume {volume:?} has an unsupported source")));
         };
         all.extend(source_files);
     }
@@ -116,7 +114,7 @@ pub fn projected(
 fn common_user(spec: &PodSpec) -> Option<u32> {
     let pod_user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
     let mut users = all_containers(spec).map(|container| {
-        container.security_context.as_ref().and_then(|own| own.run_as_user).or(pod_user)
+        container.security_context.as_ref().and_then(|security| security.run_as_user).or(pod_user)
     });
     let first = users.next()??;
     if users.all(|user| user == Some(first)) { u32::try_from(first).ok() } else { None }
@@ -409,7 +407,7 @@ mod tests {
             ),
             (
                 json!({"projected": {"sources": [{"clusterTrustBundle": {"path": "x"}}]}}),
-                "not supported",
+                "unsupported source",
             ),
             (
                 json!({

@@ -346,10 +346,7 @@ pub fn api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<File>
     } else if let Some(source) = &volume.downward_api {
         return downward_api(source, inputs);
     } else {
-        return Err(ConfigError(format!(
-            "volume {:?} has a type that is not supported",
-            volume.name
-        )));
+        return Err(ConfigError(format!("volume {:?} has an unsupported type", volume.name)));
     };
     let optional = optional == Some(true);
     match data.get(&name) {
@@ -446,7 +443,7 @@ pub(super) fn host_path_kind(text: Option<&str>) -> Result<HostPathKind, ConfigE
         "Socket" => HostPathKind::Socket,
         "CharDevice" => HostPathKind::CharDevice,
         "BlockDevice" => HostPathKind::BlockDevice,
-        other => return Err(ConfigError(format!("hostPath.type {other:?} is not known"))),
+        other => return Err(ConfigError(format!("unknown hostPath.type {other:?}"))),
     })
 }
 
@@ -552,8 +549,8 @@ mod tests {
                 json!({"configMap": {"name": "cm", "items": [{"key": "a", "path": "/x"}]}}),
                 "outside",
             ),
-            (json!({"nfs": {"server": "x", "path": "/"}}), "not supported"),
-            (json!({"hostPath": {"path": "/x", "type": "Odd"}}), "not known"),
+            (json!({"nfs": {"server": "x", "path": "/"}}), "unsupported type"),
+            (json!({"hostPath": {"path": "/x", "type": "Odd"}}), "unknown hostPath.type"),
         ];
         for (volume, part) in invalid {
             assert!(run(volume).unwrap_err().to_string().contains(part), "{part}");

@@ -66,7 +66,7 @@ impl Desired {
         self.newest.clone().filter(|_| !self.deleted)
     }
 
-    /// Whether the watch has shown the last write.
+    /// Returns whether the watch has shown the last write.
     pub fn is_caught_up(&self) -> bool {
         self.deleted || self.watched_version >= self.written_version
     }

@@ -35,7 +35,7 @@ pub fn warn_if_unparseable(old: &CronJob, new: &CronJob) -> Option<Event> {
     })
 }
 
-/// Whether [`OBSERVED_SCHEDULE`] matches the current schedule.
+/// Returns whether [`OBSERVED_SCHEDULE`] matches the current schedule.
 pub fn is_recorded(cron_job: &CronJob) -> bool {
     observed_schedule(cron_job) == Some(current_schedule(cron_job))
 }

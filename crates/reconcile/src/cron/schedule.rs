@@ -68,7 +68,7 @@ impl RunTimes {
 
     /// Yields, for each clock change, the first affected time after `after` and not after `until`.
     ///
-    /// Intervals and schedules that match every hour keep their rhythm, so they have none.
+    /// Intervals and schedules that match every hour are never affected.
     pub fn affected(
         &self,
         after: Timestamp,

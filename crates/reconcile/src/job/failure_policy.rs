@@ -48,7 +48,7 @@ pub fn evaluate(spec: &JobSpec, pod: &Pod) -> Verdict {
     Verdict::Count
 }
 
-/// Whether the Pod was ended from outside and the policy ignores that (spec/jobs.md 4.7.1).
+/// Returns whether the Pod was ended from outside and the policy ignores that (spec/jobs.md 4.7.1).
 ///
 /// Such a Pod is replaced without back-off. Other ignored failures keep theirs: no limit applies to
 /// them, so a program that always fails, or a node that rejects every Pod, would cause a tight

@@ -458,7 +458,7 @@ pub fn reconcile_volume(
         }
         Some("Delete") if phase != "Failed" => Some(release(json!({
             "phase": "Failed", "reason": "VolumeFailedDelete",
-            "message": format!("only volumes that {PROVISIONER} made are deleted"),
+            "message": format!("cannot delete a volume that {PROVISIONER} did not provision"),
         }))),
         Some("Delete") => None,
         _ if phase != "Released" => {

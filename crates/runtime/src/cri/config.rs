@@ -212,7 +212,7 @@ fn security(
     // containerd before version 2 silently ignores this setting.
     if security.strict_groups {
         return Err(Error::Unsupported(
-            "supplementalGroupsPolicy Strict needs piecework's own runtime".into(),
+            "supplementalGroupsPolicy Strict requires the embedded runtime".into(),
         ));
     }
     let unconfined = || proto::SecurityProfile {

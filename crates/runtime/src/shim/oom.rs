@@ -78,7 +78,7 @@ impl OomGroup {
         (self.rechecks > 0).then(|| OOM_RECHECK_MS.into())
     }
 
-    /// Whether the container must be killed now. `notified`: `poll_fd` is readable.
+    /// Returns whether the container must be killed now. `notified`: `poll_fd` is readable.
     /// `timed_out`: the wait ended without any event.
     pub fn should_kill(&mut self, notified: bool, timed_out: bool) -> bool {
         if notified {

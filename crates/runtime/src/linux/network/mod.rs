@@ -406,7 +406,7 @@ impl Network {
         self.netns_pool.discard_idle();
         let name = self.directories.bridge();
         let mut netlink = Netlink::open().context(|| format!("remove bridge {name}"))?;
-        if netlink.index(&name).context(|| format!("look for bridge {name}"))?.is_some() {
+        if netlink.index(&name).context(|| format!("look up bridge {name}"))?.is_some() {
             nft::remove(&self.directories.nft_table())?;
             docker_firewall::remove(&name);
             netlink.delete(&name).context(|| format!("remove bridge {name}"))?;

@@ -113,7 +113,7 @@ pub fn link(sections: Vec<(Abi, BpfProgram)>) -> BpfProgram {
     program
 }
 
-/// Whether the program passes any call to a listener.
+/// Returns whether the program passes any call to a listener.
 pub fn notifies(program: &[sock_filter]) -> bool {
     program.contains(&encode(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF))
 }

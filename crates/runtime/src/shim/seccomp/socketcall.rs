@@ -11,7 +11,7 @@ use syscalls::x86::Sysno;
 
 use crate::sys::ptrace::{Control, Tracee};
 
-// What a tracer sees as the result of an interrupted call that the kernel will restart.
+// The result that a tracer sees for an interrupted call that the kernel will restart.
 const ERESTARTSYS: i32 = -512;
 // Stop codes; see ptrace(2).
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
