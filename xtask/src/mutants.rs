@@ -52,14 +52,14 @@ const RULES: [Rule; 26] = [
     rule(
         "4.10 a UID is recorded once",
         "job/count.rs",
-        "if held.contains(uid) {",
-        "if held.contains(\"\") {",
+        "if uncounted_uids.contains(uid) {",
+        "if uncounted_uids.contains(\"\") {",
     ),
     rule(
         "3.3 the terminal condition waits for terminating Pods",
         "job/sync.rs",
-        "&& self.live.terminating == 0 &&",
-        "&&",
+        "&& self.live.terminating == 0",
+        "",
     ),
     rule(
         "4.9.3 Ignore does not count",
@@ -76,31 +76,31 @@ const RULES: [Rule; 26] = [
     rule(
         "4.9.2 limit + 1 attempts per index",
         "job/per_index.rs",
-        "Failures::of(pod).counted >= limit",
-        "Failures::of(pod).counted > limit",
+        "Failures::from_pod(pod).counted >= limit",
+        "Failures::from_pod(pod).counted > limit",
     ),
     rule(
         "4.9.4 reaching succeededCount is enough",
         "job/success_policy.rs",
-        ".common(&listed) >= wanted",
-        ".common(&listed) > wanted",
+        ".intersection_len(&listed) >= required",
+        ".intersection_len(&listed) > required",
     ),
     rule(
         "4.3 a Job's outcome is recorded before its Pods are stopped",
         "job/sync.rs",
-        "!seen.active.is_empty()",
-        "seen.active.is_empty()",
+        "!snapshot.active.is_empty()",
+        "snapshot.active.is_empty()",
     ),
     rule(
         "4.11 suspension does not reset failure counts",
         "job/creation.rs",
-        ".or_else(|| before.get(index).copied())",
+        ".or_else(|| previous_failures.get(index).copied())",
         "",
     ),
     rule(
         "8 owners in a cycle do not wait for each other",
         "gc.rs",
-        "dependents.iter().all(stays)",
+        "dependents.iter().all(is_not_waiting)",
         "!dependents.is_empty()",
     ),
     rule("4.11 suspension clears startTime", "job/suspend.rs", "status.start_time = None;", ""),
@@ -113,19 +113,19 @@ const RULES: [Rule; 26] = [
     rule(
         "4.6.5 no deadline while suspended",
         "job/outcome.rs",
-        ".filter(|_| !suspend::suspended(spec))?",
+        ".filter(|_| !suspend::is_suspended(spec))?",
         "?",
     ),
     rule(
         "4.9.5 terminating Pods count toward parallelism",
         "job/scaling.rs",
-        "{ situation.terminating } else",
-        "{ &situation.terminating[..0] } else",
+        "{ input.terminating } else",
+        "{ &input.terminating[..0] } else",
     ),
     rule(
         "4.4 no adoption of a terminating Pod",
         "job/claim.rs",
-        "!deleting && !super::pods::deleting(pod) && selected()",
+        "!deleting && !super::pods::is_deleting(pod) && selected()",
         "!deleting && selected()",
     ),
     rule(
@@ -155,8 +155,8 @@ const RULES: [Rule; 26] = [
     rule(
         "4.7.1 only ignored disruptions skip the back-off",
         "job/failure_policy.rs",
-        "disrupted && verdict",
-        "disrupted || verdict",
+        "disrupted && evaluate",
+        "disrupted || evaluate",
     ),
     rule(
         "4.7.4 disruptions do not lengthen the delay",
@@ -167,10 +167,10 @@ const RULES: [Rule; 26] = [
     rule("6 a Job is visible for two seconds", "ttl.rs", "from_secs(3)", "from_secs(2)"),
     rule("6 TTL", "ttl.rs", "if expiry > now {", "if expiry >= now {"),
     rule(
-        "9.7 the protection against mass failure",
+        "9.7 no evictions during a full outage",
         "node/mod.rs",
-        "outage: lost == seen.len()",
-        "outage: false",
+        "full_outage: unhealthy == observed.len()",
+        "full_outage: false",
     ),
 ];
 
