@@ -170,7 +170,8 @@ spec:
             &["pods", "--field-selector=metadata.name=stays"],
             "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}",
             |code| code == "0",
-        );
+        )
+        .expect("the debug container should exit with code 0");
         let output = k.ok(&["logs", "stays", "-c", "look"]);
         assert!(output.contains("sh -c"), "{output}");
     }

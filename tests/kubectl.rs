@@ -700,7 +700,8 @@ fn debug(k: &Kubectl) {
         &["pods", &format!("--field-selector=metadata.name={pod}")],
         exit_code_path,
         |code| code == "3",
-    );
+    )
+    .expect("the debug container should exit with code 3");
     assert_eq!(k.ok(&["logs", &pod, "-c", "look"]).trim(), "sleep 100000");
     assert_eq!(
         k.jsonpath(&["pod", &pod], "{.status.phase}"),
