@@ -1,4 +1,4 @@
-# A CronJob: every minute a Job whose container prints the time. Try it:
+# A CronJob that prints the time every minute. Try it:
 #   kubectl apply -f examples/cronjob.yaml
 #   kubectl get jobs --watch
 #   kubectl create job now --from=cronjob/clock

@@ -1,4 +1,5 @@
-# The Job of the Jobs page that cleans up after itself: 100 seconds after its end it is deleted, and its Pods with it.
+# The TTL example from the Kubernetes documentation. The Job and its Pods are deleted 100 seconds
+# after it finishes.
 apiVersion: batch/v1
 kind: Job
 metadata:

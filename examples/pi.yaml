@@ -1,4 +1,4 @@
-# The Job of the Jobs page: pi to 2000 places.
+# The example Job from the Kubernetes documentation. It computes pi to 2000 places.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,29 +1,35 @@
-"""What schemathesis leaves out: requests that have no end, and the few 5xx that the Kubernetes API demands."""
+"""Schemathesis hooks that avoid blocking requests and 5xx responses required by the API."""
+
 import schemathesis
 
-# A watch and a followed log end when their client ends. A version from the future is waited for, then answered with 504.
-ENDLESS = ("watch", "follow", "resourceVersion", "timeoutSeconds")
+# Watches and followed logs stream until the client disconnects. A future resourceVersion blocks and
+# then returns 504.
+BLOCKING_PARAMETERS = ("watch", "follow", "resourceVersion", "timeoutSeconds")
 
 
 @schemathesis.hook
 def map_query(context, query):
     if isinstance(query, dict):
-        for name in ENDLESS:
+        for name in BLOCKING_PARAMETERS:
             query.pop(name, None)
     return query
 
 
 @schemathesis.hook
 def map_path_parameters(context, path_parameters):
-    # Most namespaces that one can make up are not there.
-    if isinstance(path_parameters, dict) and "namespace" in path_parameters and hash(str(path_parameters)) % 4:
+    # Generated namespaces rarely exist, so send most requests to one that does.
+    if (
+        isinstance(path_parameters, dict)
+        and "namespace" in path_parameters
+        and hash(str(path_parameters)) % 4
+    ):
         path_parameters["namespace"] = "default"
     return path_parameters
 
 
 @schemathesis.hook
 def map_body(context, body):
-    # A version on a new object is a 500 (spec: "resourceVersion should not be set on objects to be created").
+    # As in Kubernetes, creating an object with a resourceVersion returns 500.
     if isinstance(body, dict) and isinstance(body.get("metadata"), dict):
         body["metadata"].pop("resourceVersion", None)
     return body

@@ -1,5 +1,5 @@
-# What `piecework agent` needs on a Kubernetes cluster beyond the permissions of a kubelet.
-# `piecework server` grants this by itself. See "An agent on Kubernetes" in docs/operations.md.
+# Permissions that `piecework agent` needs on a Kubernetes cluster in addition to a kubelet's.
+# `piecework server` grants them automatically. See docs/operations.md.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -1,4 +1,5 @@
-# Name an image that holds the binary at /usr/local/bin/piecework (kustomize edit set image piecework=REGISTRY/piecework:TAG).
+# Requires an image with the binary at /usr/local/bin/piecework:
+#   kustomize edit set image piecework=REGISTRY/piecework:TAG
 apiVersion: apps/v1
 kind: Deployment
 metadata:

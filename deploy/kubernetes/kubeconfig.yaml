@@ -1,4 +1,4 @@
-# How the Deployment reaches its cluster: with the token and the CA that every Pod has.
+# An in-cluster kubeconfig that uses the Pod's ServiceAccount token and CA certificate.
 apiVersion: v1
 kind: ConfigMap
 metadata:

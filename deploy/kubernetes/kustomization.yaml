@@ -1,4 +1,4 @@
-# piecework's Job controller in a cluster that exists: kubectl apply -k deploy/kubernetes
+# Runs piecework's Job controller in an existing cluster: kubectl apply -k deploy/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

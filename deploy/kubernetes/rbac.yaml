@@ -1,4 +1,4 @@
-# All that `piecework controllers` may do. tests/servers.rs runs it with nothing else.
+# Permissions for `piecework controllers`. tests/high_availability.rs checks that they suffice.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -42,7 +42,8 @@ subjects:
   name: piecework-controllers
   namespace: piecework-system
 ---
-# Only for --all-jobs, in a cluster whose own Job, CronJob and TTL controllers are off: bind it as above.
+# Bind this role only for --all-jobs, in a cluster whose built-in Job, CronJob and TTL controllers
+# are disabled.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -58,7 +59,7 @@ rules:
   resources: [cronjobs/status, cronjobs/finalizers]
   verbs: [update]
 ---
-# The Lease for which several replicas contend.
+# Leader election.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -70,7 +71,8 @@ rules:
   verbs: [create]
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
-  # With --all-jobs, and without. For another --managed-by, add its words with hyphens between them.
+  # The Lease names with and without --all-jobs. For a custom --managed-by, add its value with
+  # punctuation replaced by hyphens.
   resourceNames: [piecework-controllers, piecework-dev-job-controller]
   verbs: [get, update]
 ---

@@ -1,4 +1,4 @@
-# A Job whose Pod is itself a controller: it starts other Pods through the API, waits for them, and takes them away again.
+# A Job whose Pod creates other Pods through the API, waits for them and deletes them.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -45,17 +45,19 @@ spec:
           credentials=/var/run/secrets/kubernetes.io/serviceaccount
           pods=https://kubernetes.default.svc/api/v1/namespaces/$(cat $credentials/namespace)/pods
           call() {
-            curl -sS --fail-with-body --cacert $credentials/ca.crt -H "Authorization: Bearer $(cat $credentials/token)" \
+            curl -sS --fail-with-body --cacert $credentials/ca.crt \
+              -H "Authorization: Bearer $(cat $credentials/token)" \
               -H "Content-Type: application/json" "$@"
           }
           for part in 1 2 3; do
-            call $pods -d '{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "part-'$part'"}, "spec": {"restartPolicy": "Never",
-              "containers": [{"name": "main", "image": "busybox", "command": ["sh", "-c", "echo part '$part'"]}]}}' > /dev/null
+            call $pods -d '{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "part-'$part'"},
+              "spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": "busybox",
+                "command": ["sh", "-c", "echo part '$part'"]}]}}' > /dev/null
           done
           for part in 1 2 3; do
             until call $pods/part-$part | grep -q '"phase": *"Succeeded"'; do sleep 0.2; done
             echo "part $part is done"
             call -X DELETE $pods/part-$part > /dev/null
           done
-          # What its role does not allow.
+          # The Role does not allow listing Pods.
           call $pods > /dev/null || echo "may not list"

@@ -1,4 +1,4 @@
-# The headless Service gives each Pod of the Job a name: its host name (job name and index) in the Service's domain.
+# The headless Service gives each Pod the DNS name JOB-INDEX.SERVICE.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,15 +29,18 @@ spec:
         - |
           echo "I am $(hostname -f)"
           if [ "$JOB_COMPLETION_INDEX" != 0 ]; then
-            # A worker: gives its part to whoever asks, once.
+            # Workers serve their result to one client.
             echo "$((JOB_COMPLETION_INDEX * JOB_COMPLETION_INDEX))" | nc -l -p 7000
             exit
           fi
-          # The first: asks each worker by its name, as soon as the name is there.
+          # Index 0 fetches each worker's result, retrying until its name resolves.
           sum=0
           for i in 1 2 3; do
             part=
-            until [ -n "$part" ]; do part=$(nc -w 10 "example-job-$i.headless-svc" 7000 < /dev/null 2> /dev/null) || sleep 0.1; done
+            until [ -n "$part" ]; do
+              part=$(nc -w 10 "example-job-$i.headless-svc" 7000 < /dev/null 2> /dev/null) ||
+                sleep 0.1
+            done
             sum=$((sum + part))
           done
           echo "sum of squares: $sum"

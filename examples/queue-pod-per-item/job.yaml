@@ -1,4 +1,4 @@
-# As many completions as there are items: each Pod takes one item from the queue and is done with it when it exits.
+# Each Pod processes one item from the queue, so completions equals the number of items.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,4 +1,5 @@
-# A work queue Job: completions is unset, so when one Pod has ended well (it saw the queue empty), no new Pods start and the others come to their end.
+# A work queue Job leaves completions unset. Once a Pod finds the queue empty and succeeds, no new
+# Pods start, and the Job completes when the rest have exited.
 apiVersion: batch/v1
 kind: Job
 metadata:

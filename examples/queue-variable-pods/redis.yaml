@@ -1,4 +1,4 @@
-# A queue for the examples: one Redis, reached by the name of its Service.
+# The work queue: a single Redis Pod behind a Service.
 apiVersion: v1
 kind: Pod
 metadata:

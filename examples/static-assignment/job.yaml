@@ -1,4 +1,4 @@
-# Each Pod knows its part by its completion index.
+# Each Pod selects its work item by its completion index.
 apiVersion: batch/v1
 kind: Job
 metadata:

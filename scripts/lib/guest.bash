@@ -22,7 +22,7 @@ volume_file() { find /var/lib/piecework/{volumes,node} -type f -name "$1" | grep
 # Each container of the reboot cases starts sleeping once it is ready for SIGTERM.
 all_cases_sleep() { [ "$(pgrep -cf '^sleep (1|3600)$')" = 4 ]; }
 
-run_test_program() {
+run_test_binary() {
   cd crates/runtime
   CARGO_MANIFEST_DIR=$PWD RUST_TEST_THREADS=2 "$OLDPWD/target/debug/test-$1"
 }
@@ -53,7 +53,7 @@ spec:
         resources: {limits: {memory: 64Mi}}
 JOB
   piecework wait --for=condition=Complete job/limited --timeout=120s
-  # All Pods together have a limit of processes.
+  # The parent cgroup of all Pods has a PID limit.
   grep -E '^[0-9]+$' /sys/fs/cgroup/piecework/*/pids.max
 }
 
@@ -71,17 +71,20 @@ check_reboot_cases() {
   retry node_is_ready
   for name in "${reboot_cases[@]}"; do
     piecework wait --for=condition=Complete "job/$name" --timeout=300s
-    expect "$name succeeded/failed" 1/ "$(piecework get job "$name" -o 'jsonpath={.status.succeeded}/{.status.failed}')"
+    expect "$name succeeded/failed" 1/ \
+      "$(piecework get job "$name" -o 'jsonpath={.status.succeeded}/{.status.failed}')"
   done
   expect "work done once" first-time "$(cat "$(volume_file sent)")"
-  expect "termination order" "began pre-stop main-saved sidecar-ended" "$(head -n 4 "$(volume_file trace)" | xargs)"
+  expect "termination order" "began pre-stop main-saved sidecar-ended" \
+    "$(head -n 4 "$(volume_file trace)" | xargs)"
   local pods
   pods=$(piecework get pods -l job-name=machine-shutdown -o json)
   grep '"exitCode": 75' <<< "$pods"
   grep '"reason": "TerminationByKubelet"' <<< "$pods"
   expect "init container reran" prepared "$(piecework logs job/init-after-reboot -c main)"
-  # Neither TimeoutStopSec nor an error ended the server.
-  journalctl -b -1 -u piecework-server | sed -n '/the host is shutting down/,$p' | grep 'Deactivated successfully'
+  # The server exited cleanly, before TimeoutStopSec.
+  journalctl -b -1 -u piecework-server | sed -n '/the host is shutting down/,$p' |
+    grep 'Deactivated successfully'
 }
 
 show_state() {

@@ -1,7 +1,11 @@
-# Functions for building a one-layer OCI layout from Debian packages; sourced by the scripts that make images.
-# In: package names. Out: OUT_DIR with oci-layout, index.json and blobs. Sets $root (the image's files) and $work (temporary).
+# Functions that build a single-layer OCI image layout from Debian packages. Call begin_layout,
+# populate $root, then call finish_layout.
 
-# begin_layout OUT_DIR: checks the tools, makes the working directory.
+# shellcheck disable=SC2034 # Used by the scripts that source this file.
+default_env='"Env":["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]'
+
+# begin_layout OUT_DIR: checks for required tools, then creates $work (a temporary directory) and
+# $root (the image's root filesystem).
 begin_layout() {
     local tool
     for tool in apt-get dpkg-deb dpkg tar gzip sha256sum; do
@@ -9,7 +13,7 @@ begin_layout() {
     done
     out=$1
     if [ -e "$out" ] && [ -n "$(ls -A "$out" 2>/dev/null)" ]; then
-        echo "$0: $out exists and is not empty; name an empty or new directory" >&2
+        echo "$0: $out is not empty; specify an empty or new directory" >&2
         exit 1
     fi
     work=$(mktemp -d)
@@ -20,8 +24,8 @@ begin_layout() {
     chmod 0755 "$root"
 }
 
-# make_usrmerge_root: the links that Debian 12 has in place of /bin, /sbin, /lib and /lib64.
-make_usrmerge_root() {
+# create_usrmerge_root: symlinks /bin, /sbin, /lib and /lib64 into /usr, as Debian 12 does.
+create_usrmerge_root() {
     local directory
     for directory in bin sbin lib lib64; do
         mkdir -p "$root/usr/$directory"
@@ -29,29 +33,30 @@ make_usrmerge_root() {
     done
 }
 
-# install_packages NAME...: downloads with apt-get (which verifies signatures) and unpacks without running maintainer scripts.
+# install_packages NAME...: downloads packages with apt-get, which verifies signatures, and unpacks
+# them without running maintainer scripts.
 install_packages() {
     if ! apt-cache show --no-all-versions "$1" >/dev/null 2>&1; then
         echo "$0: no package lists, running apt-get update" >&2
         apt-get update -q >&2
     fi
-    local names
-    # apt's sandbox user cannot write into our private directory; as root download as root.
-    names=("$@")
-    (cd "$work/debs" && apt-get download -q -o APT::Sandbox::User=root "${names[@]}" >"$work/apt.log" 2>&1) || {
-        # Lists that are older than the archive name versions that are gone.
+    # apt's sandbox user cannot write to the private working directory.
+    local download=(apt-get download -q -o APT::Sandbox::User=root "$@")
+    (cd "$work/debs" && "${download[@]}" >"$work/apt.log" 2>&1) || {
+        # Stale package lists refer to versions that have been removed from the archive.
         apt-get update -q >&2
-        (cd "$work/debs" && apt-get download -q -o APT::Sandbox::User=root "${names[@]}" >&2)
+        (cd "$work/debs" && "${download[@]}" >&2)
     }
     local deb
     for deb in "$work"/debs/*.deb; do
         # --keep-directory-symlink: ./lib/... goes through the usrmerge links.
-        dpkg-deb --fsys-tarfile "$deb" | tar -x -C "$root" --keep-directory-symlink --no-same-owner -p
+        dpkg-deb --fsys-tarfile "$deb" |
+            tar -x -C "$root" --keep-directory-symlink --no-same-owner -p
     done
 }
 
-# make_basic_files: what programs expect in every root file system.
-make_basic_files() {
+# create_basic_files: creates the standard directories, /etc/passwd and /etc/group.
+create_basic_files() {
     mkdir -p "$root"/{etc,tmp,var/tmp,root,proc,sys,dev,run,home}
     chmod 1777 "$root/tmp" "$root/var/tmp"
     chmod 0700 "$root/root"
@@ -68,7 +73,7 @@ EOF
     chmod 0644 "$root/etc/passwd" "$root/etc/group"
 }
 
-# store_blob FILE: moves FILE to its place by digest; prints `HEX SIZE`.
+# store_blob FILE: moves FILE into the blob directory and prints `HEX-DIGEST SIZE`.
 store_blob() {
     local hex size
     hex=$(sha256sum "$1")
@@ -78,25 +83,42 @@ store_blob() {
     echo "$hex $size"
 }
 
-# finish_layout REFERENCE CONFIG: the layer (sorted names, fixed times and owners, so the same packages give the same digest) and the documents.
-# CONFIG is the inside of the JSON object `config`.
+# finish_layout REFERENCE CONFIG: writes the layer, config, manifest and index. CONFIG holds the
+# members of the image's `config` JSON object. The layer is reproducible: names are sorted, and
+# timestamps and owners are fixed.
 finish_layout() {
-    local reference=$1 run_config=$2 diff layer layer_size config config_size manifest manifest_size architecture
+    local reference=$1 run_config=$2 media=application/vnd.oci.image
+    local diff layer layer_size config config_size manifest manifest_size architecture
     architecture=$(dpkg --print-architecture)
     mkdir -p "$out/blobs/sha256"
-    tar -C "$root" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner --format=gnu -cf "$work/layer.tar" .
+    tar -C "$root" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner --format=gnu \
+        -cf "$work/layer.tar" .
     diff=$(sha256sum "$work/layer.tar")
     diff=${diff%% *}
     gzip -1 -n "$work/layer.tar"
     read -r layer layer_size < <(store_blob "$work/layer.tar.gz")
-    printf '{"created":"1970-01-01T00:00:00Z","architecture":"%s","os":"linux","config":{%s},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
-        "$architecture" "$run_config" "$diff" >"$work/config.json"
+    {
+        printf '{"created":"1970-01-01T00:00:00Z","architecture":"%s",' "$architecture"
+        printf '"os":"linux","config":{%s},' "$run_config"
+        printf '"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' "$diff"
+    } >"$work/config.json"
     read -r config config_size < <(store_blob "$work/config.json")
-    printf '{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","config":{"mediaType":"application/vnd.oci.image.config.v1+json","digest":"sha256:%s","size":%s},"layers":[{"mediaType":"application/vnd.oci.image.layer.v1.tar+gzip","digest":"sha256:%s","size":%s}]}' \
-        "$config" "$config_size" "$layer" "$layer_size" >"$work/manifest.json"
+    {
+        printf '{"schemaVersion":2,"mediaType":"%s",' "$media.manifest.v1+json"
+        printf '"config":{"mediaType":"%s","digest":"sha256:%s","size":%s},' \
+            "$media.config.v1+json" "$config" "$config_size"
+        printf '"layers":[{"mediaType":"%s","digest":"sha256:%s","size":%s}]}' \
+            "$media.layer.v1.tar+gzip" "$layer" "$layer_size"
+    } >"$work/manifest.json"
     read -r manifest manifest_size < <(store_blob "$work/manifest.json")
     printf '{"imageLayoutVersion":"1.0.0"}' >"$out/oci-layout"
-    printf '{"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","manifests":[{"mediaType":"application/vnd.oci.image.manifest.v1+json","digest":"sha256:%s","size":%s,"platform":{"architecture":"%s","os":"linux"},"annotations":{"org.opencontainers.image.ref.name":"%s","io.containerd.image.name":"%s"}}]}' \
-        "$manifest" "$manifest_size" "$architecture" "$reference" "$reference" >"$out/index.json"
+    {
+        printf '{"schemaVersion":2,"mediaType":"%s",' "$media.index.v1+json"
+        printf '"manifests":[{"mediaType":"%s","digest":"sha256:%s","size":%s,' \
+            "$media.manifest.v1+json" "$manifest" "$manifest_size"
+        printf '"platform":{"architecture":"%s","os":"linux"},' "$architecture"
+        printf '"annotations":{"org.opencontainers.image.ref.name":"%s",' "$reference"
+        printf '"io.containerd.image.name":"%s"}}]}' "$reference"
+    } >"$out/index.json"
     echo "$reference: $out ($((layer_size / 1048576)) MiB)"
 }

@@ -171,7 +171,7 @@ fn differences(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
         if response.code < 300 {
             json!({"object": response.body, "warnings": response.warnings})
         } else {
-            json!({"faults": field_errors})
+            json!({"fieldErrors": field_errors})
         }
     };
     difference::compare(&compared(upstream), &compared(ours))

@@ -19,8 +19,8 @@ pub struct CrashOptions {
     #[arg(long, value_name = "N", default_value_t = 30)]
     rounds: u32,
     /// Run the node agent as a separate process and kill it independently of the server.
-    #[arg(long)]
-    agent_apart: bool,
+    #[arg(long = "agent-apart")]
+    separate_agent: bool,
     #[command(flatten)]
     common: CommonOptions,
 }
@@ -57,7 +57,7 @@ pub fn crash(options: CrashOptions) -> Result<()> {
         build_with_crash_points()?;
     }
     let prepared = prepare(options.common)?;
-    let agent = if options.agent_apart { AgentMode::Separate } else { AgentMode::InServer };
+    let agent = if options.separate_agent { AgentMode::Separate } else { AgentMode::InServer };
     let run = piecework_crash::run(prepared.options.clone(), agent, options.rounds, |summary| {
         if summary.rounds.is_multiple_of(10) {
             println!("{summary}");

@@ -121,6 +121,7 @@ impl SimulatedCluster {
         network: Arc<Network>,
         clock: SimulatedClock,
     ) -> Result<Self, String> {
+        // The label is part of the seed: changing it would invalidate `seeds.txt`.
         let mut random = Random::new(seed, "house", 0);
         // A short history makes watches expire after a disconnection.
         let history_changes = random.pick(&[40, 400, 100_000]);

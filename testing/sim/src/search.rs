@@ -13,8 +13,7 @@ use crate::{Report, faults::InjectedFault, fixture::Fixture, simulate};
 /// The maximum number of simulations spent on shrinking.
 pub const MAX_SHRINK_RUNS: usize = 60;
 
-/// Returns the seeds that once exposed a bug. Each line of `seeds.txt` holds a seed and a
-/// description.
+/// Returns the seeds in `seeds.txt`, each of which once exposed a bug.
 pub fn regression_seeds() -> Vec<u64> {
     let lines = include_str!("../seeds.txt").lines();
     lines

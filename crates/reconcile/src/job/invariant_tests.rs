@@ -83,7 +83,7 @@ struct Indexed {
     success: Option<(Option<&'static str>, Option<i32>)>,
 }
 
-fn config() -> impl Strategy<Value = JobConfig> {
+fn job_config() -> impl Strategy<Value = JobConfig> {
     let numbers =
         (prop::option::of(0i32..7), 0i32..6, 0i32..5, prop::option::weighted(0.2, 0i64..200));
     let switches =
@@ -120,7 +120,7 @@ fn indexed() -> impl Strategy<Value = Indexed> {
         })
 }
 
-fn cluster(config: &JobConfig) -> TestCluster {
+fn build_cluster(config: &JobConfig) -> TestCluster {
     let mut cluster = TestCluster::with_job(|spec| {
         spec.completions = config.completions;
         spec.parallelism = Some(config.parallelism);
@@ -254,39 +254,39 @@ proptest! {
     /// settles.
     #[test]
     fn every_history_settles_with_exact_counts(
-        shape in config(),
+        config in job_config(),
         steps in prop::collection::vec(step(), 0..80)
     ) {
-        let mut world = cluster(&shape);
+        let mut cluster = build_cluster(&config);
         for step in &steps {
-            apply_step(&mut world, step);
+            apply_step(&mut cluster, step);
         }
-        run_to_completion(&mut world);
-        let deleting = world.job.metadata.deletion_timestamp.is_some();
+        run_to_completion(&mut cluster);
+        let deleting = cluster.job.metadata.deletion_timestamp.is_some();
         prop_assert!(
-            deleting || conditions::is_finished(&world.job),
+            deleting || conditions::is_finished(&cluster.job),
             "{:?} {:?}",
-            world.status(),
-            world.plan()
+            cluster.status(),
+            cluster.plan()
         );
-        let uncounted: Vec<&String> = world.terminated.iter().filter(
-            |(uid, pod)| !world.is_accounted_for(uid, pod)
+        let uncounted: Vec<&String> = cluster.terminated.iter().filter(
+            |(uid, pod)| !cluster.is_accounted_for(uid, pod)
         ).map(|(uid, _)| uid).collect();
         prop_assert!(uncounted.is_empty(), "terminated Pods were never counted: {uncounted:?}");
-        for pod in world.pods.values() {
+        for pod in cluster.pods.values() {
             prop_assert!(
                 !ownership::has_finalizer(&pod.metadata, crate::ownership::TRACKING_FINALIZER)
             );
         }
-        if let Some(complete) = conditions::find_true(&world.status(), conditions::COMPLETE) {
+        if let Some(complete) = conditions::find_true(&cluster.status(), conditions::COMPLETE) {
             let early = complete.reason.as_deref() == Some("SuccessPolicy");
-            let required = if shape.completions.is_some() { world.min_completions } else { 1 };
-            prop_assert!(early || deleting || world.counts().0 >= required);
+            let required = if config.completions.is_some() { cluster.min_completions } else { 1 };
+            prop_assert!(early || deleting || cluster.counts().0 >= required);
             // A Job that completed while scaled down stays complete.
-            let resized = shape.completions.is_some_and(
-                |completions| world.min_completions < completions
+            let resized = config.completions.is_some_and(
+                |completions| cluster.min_completions < completions
             );
-            let failed = world.status().failed_indexes.unwrap_or_default();
+            let failed = cluster.status().failed_indexes.unwrap_or_default();
             prop_assert!(failed.is_empty() || early || resized, "{failed}");
         }
     }
@@ -295,27 +295,27 @@ proptest! {
     /// Pods that disappear as a result of the plan may cause one more status write.
     #[test]
     fn applied_plans_leave_nothing_to_do(
-        shape in config(),
+        config in job_config(),
         steps in prop::collection::vec(step(), 0..60)
     ) {
-        let mut world = cluster(&shape);
+        let mut cluster = build_cluster(&config);
         for step in &steps {
-            apply_step(&mut world, step);
+            apply_step(&mut cluster, step);
         }
-        world.observe_all();
-        let plan = world.plan();
-        let mut seen: BTreeSet<String> = world.pods.keys().cloned().collect();
-        prop_assert!(world.apply(&plan, usize::MAX), "{plan:?}");
-        world.observe_all();
-        let mut next = world.plan();
+        cluster.observe_all();
+        let plan = cluster.plan();
+        let mut seen: BTreeSet<String> = cluster.pods.keys().cloned().collect();
+        prop_assert!(cluster.apply(&plan, usize::MAX), "{plan:?}");
+        cluster.observe_all();
+        let mut next = cluster.plan();
         // Indexed Jobs need an extra sync to create Pods after deleting surplus ones, and to remove
         // a failed Pod's finalizer once its replacement exists.
         let removed = plan.stages.iter().any(
             |stage| matches!(stage, Stage::DeletePods { uncounted: true, .. })
         );
         for allowed in [
-            removed && world.is_indexed(),
-            shape.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some())
+            removed && cluster.is_indexed(),
+            config.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some())
         ] {
             let creates = next.stages.iter().any(|stage| matches!(stage, Stage::CreatePods(_)));
             if allowed && (removed || !creates) {
@@ -323,38 +323,38 @@ proptest! {
                     !next.stages.iter().any(|stage| matches!(stage, Stage::DeletePods { .. })),
                     "{plan:#?}\nthen\n{next:#?}"
                 );
-                seen.extend(world.pods.keys().cloned());
-                prop_assert!(world.apply(&next, usize::MAX));
-                world.observe_all();
-                next = world.plan();
+                seen.extend(cluster.pods.keys().cloned());
+                prop_assert!(cluster.apply(&next, usize::MAX));
+                cluster.observe_all();
+                next = cluster.plan();
             }
         }
         let vanished = seen.iter().any(
-            |uid| !world.pods.contains_key(uid)
+            |uid| !cluster.pods.contains_key(uid)
         ) && next.stages.iter().all(
             |stage| matches!(stage, Stage::WriteStatus(_))
         );
         prop_assert!(
-            next.is_empty() || vanished || plan.requeue_at.is_some_and(|at| at <= world.now),
+            next.is_empty() || vanished || plan.requeue_at.is_some_and(|at| at <= cluster.now),
             "{plan:#?}\nthen\n{next:#?}"
         );
     }
 
     #[test]
     fn the_order_of_pods_does_not_matter(
-        shape in config(),
+        config in job_config(),
         steps in prop::collection::vec(step(), 0..60),
         rotation in 0usize..7
     ) {
-        let mut world = cluster(&shape);
+        let mut cluster = build_cluster(&config);
         for step in &steps {
-            apply_step(&mut world, step);
+            apply_step(&mut cluster, step);
         }
-        let (job, mut pods) = world.cached();
-        let plan = reconcile(&job, &pods, &world.state, world.now);
+        let (job, mut pods) = cluster.cached();
+        let plan = reconcile(&job, &pods, &cluster.state, cluster.now);
         pods.reverse();
         let offset = if pods.is_empty() { 0 } else { rotation % pods.len() };
         pods.rotate_left(offset);
-        prop_assert_eq!(plan, reconcile(&job, &pods, &world.state, world.now));
+        prop_assert_eq!(plan, reconcile(&job, &pods, &cluster.state, cluster.now));
     }
 }

@@ -458,7 +458,7 @@ pub fn reconcile_volume(
         }
         Some("Delete") if phase != "Failed" => Some(release(json!({
             "phase": "Failed", "reason": "VolumeFailedDelete",
-            "message": format!("cannot delete a volume that {PROVISIONER} did not provision"),
+            "message": format!("only volumes created by {PROVISIONER} are deleted"),
         }))),
         Some("Delete") => None,
         _ if phase != "Released" => {
