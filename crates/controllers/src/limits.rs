@@ -1,4 +1,4 @@
-//! Worker counts, intervals and limits of the controllers (listed in docs/limits.md).
+//! Worker counts, intervals and limits of the controllers.
 //!
 //! Limits that affect decisions are defined in `piecework-reconcile`.
 

@@ -1,4 +1,4 @@
-//! Timeouts and limits for joining a cluster (listed in docs/limits.md).
+//! Timeouts and limits for joining a cluster.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Fixed timeouts, limits and buffer sizes of the node agent (listed in docs/limits.md).
+//! Fixed timeouts, limits and buffer sizes of the node agent.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Buffer sizes and timeouts, also listed in docs/limits.md.
+//! Buffer sizes and timeouts.
 
 use std::time::Duration;
 
