@@ -65,7 +65,7 @@ pub struct Author<'a> {
 }
 
 /// Returns true if ownership is recorded before the first apply. High-volume objects that are
-/// rarely applied are excluded: Events, Leases and controller-owned Pods (docs/adr/0012).
+/// rarely applied are excluded: Events, Leases and controller-owned Pods (ADR 0012).
 pub fn is_tracked_on_create(kind: &Kind, object: &Value) -> bool {
     (kind.strategy.tracks_fields_on_create)(object)
 }

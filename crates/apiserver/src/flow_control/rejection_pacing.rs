@@ -1,7 +1,7 @@
 //! Rate-limits overload rejections on each connection.
 //!
 //! A rejection costs almost as much as a write, and clients that ignore `Retry-After` retry
-//! immediately, which would starve all other work (docs/performance.md). Consecutive 429 responses
+//! immediately, which would starve all other work. Consecutive 429 responses
 //! are therefore spaced out, up to the seat timeout. Other responses, and clients that honor
 //! `Retry-After`, are not delayed.
 

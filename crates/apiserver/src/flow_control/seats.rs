@@ -163,7 +163,7 @@ impl Fairness {
         };
         let flow @ [user, ..] = flow(caller, peer, headers);
         // Light users are not rejected because of heavy ones. Also, a queued connection costs no
-        // CPU, whereas a rejected one may retry immediately (docs/performance.md).
+        // CPU, whereas a rejected one may retry immediately.
         if seats.is_congested_for(&flow, MAX_QUEUED_REQUESTS) {
             return Err(overloaded());
         }
