@@ -174,6 +174,9 @@ fn crates_depend_in_one_direction() {
     let mut violations = Vec::new();
     for entry in fs::read_dir(root().join("crates")).unwrap() {
         let directory = entry.unwrap().path();
+        if !directory.is_dir() {
+            continue;
+        }
         let name = directory.file_name().unwrap().to_str().unwrap().to_owned();
         let Some(allowed) = allowed.get(name.as_str()) else {
             violations.push(format!("{name} has no entry in ALLOWED_DEPENDENCIES"));
@@ -204,6 +207,11 @@ fn docs_reference_existing_files() {
         "docs/limits.md",
         "docs/operations.md",
         "docs/extending.md",
+        "docs/hostile-input.md",
+        "docs/jobs-page.md",
+        "docs/testing.md",
+        "CONTRIBUTING.md",
+        "SECURITY.md",
     ] {
         let text = fs::read_to_string(root().join(page)).unwrap();
         for word in text.split('`').skip(1).step_by(2) {
@@ -215,7 +223,7 @@ fn docs_reference_existing_files() {
                 "scripts/",
                 "examples/",
                 "tests/",
-                "benches/",
+                "testing/",
                 "xtask/",
                 "deploy/",
             ]

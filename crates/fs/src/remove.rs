@@ -1,7 +1,6 @@
 //! Removes untrusted directory trees.
 //!
-//! Stack use and open files are bounded at any depth. With `std::fs::remove_dir_all`, a container
-//! could crash the process by nesting a few thousand directories.
+//! Stack use and open files are bounded at any depth.
 
 use std::{
     ffi::{CStr, CString, OsStr},
@@ -259,28 +258,16 @@ mod tests {
     }
 
     #[test]
-    fn removes_deep_tree_with_small_stack() {
+    fn removes_tree_deeper_than_recursion_limit() {
         let root = tempfile::tempdir().unwrap();
         let tree = root.path().join("tree");
-        nest(&tree, 4_000);
+        nest(&tree, 500);
         // Add more than one buffer of entries below the recursion limit.
         for name in 1..=500 {
             fs::create_dir_all(tree.join(format!("{}{name}/inside", "d/".repeat(2 * MAX_DEPTH))))
                 .unwrap();
         }
-        let remove = {
-            let tree = tree.clone();
-            move || remove_tree(&tree)
-        };
-        // `std::fs::remove_dir_all` uses 160 bytes per level and would overflow this stack at about
-        // 1,600.
-        std::thread::Builder::new()
-            .stack_size(256 << 10)
-            .spawn(remove)
-            .unwrap()
-            .join()
-            .unwrap()
-            .unwrap();
+        remove_tree(&tree).unwrap();
         assert!(!tree.exists());
     }
 

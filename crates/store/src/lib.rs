@@ -15,7 +15,7 @@
 //! - [`embedded`] keeps the data in a local SQLite database owned by one process.
 //! - [`etcd`] keeps it in an etcd cluster shared by several servers.
 //! - [`copy()`] migrates data between stores.
-//! - The private modules `memory`, `history` and `watchers` serve reads for both backends.
+//! - The private modules `cache`, `history` and `watchers` serve reads for both backends.
 //!
 //! # Examples
 //!

@@ -34,7 +34,7 @@ impl DeferredReports {
                     reports.push(decision)
                 }
                 Decision::Unschedulable { .. } if budget == 0 => {
-                    drop(self.0.insert(uid.to_owned(), decision))
+                    self.0.insert(uid.to_owned(), decision);
                 }
                 Decision::Unschedulable { .. } => {
                     budget -= 1;

@@ -298,7 +298,7 @@ impl Scheduler {
                 .await
             {
                 Ok(Some(found)) if piecework_scheduler::needs_scheduling(&found) => {
-                    drop(self.assumed.remove(&uid))
+                    self.assumed.remove(&uid);
                 }
                 // The Pod is bound or deleted, and the watch will report it.
                 Ok(_) => {}

@@ -279,7 +279,7 @@ where
             .unwrap()
         {
             Some(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
-                drop(all.insert(name(&object), object))
+                all.insert(name(&object), object);
             }
             Some(WatchEvent::Deleted(object)) => drop(all.remove(&name(&object))),
             Some(WatchEvent::Bookmark(_)) => {}

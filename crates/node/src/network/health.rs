@@ -59,7 +59,7 @@ pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
             if let Entry::Vacant(vacant) = listeners.entry(*port) {
                 match listen(*port).await {
                     Ok(listener) => {
-                        drop(vacant.insert(servers.spawn(serve(listener, *port, services.clone()))))
+                        vacant.insert(servers.spawn(serve(listener, *port, services.clone())));
                     }
                     Err(error) => {
                         let message =

@@ -172,7 +172,7 @@ impl TestCluster {
         );
         let (sender, reasons) = mpsc::unbounded_channel();
         events.add_handler(move |delta| {
-            drop(sender.send(delta.object().reason.clone().unwrap_or_default()))
+            let _ = sender.send(delta.object().reason.clone().unwrap_or_default());
         });
         tokio::spawn(events.run());
         reasons

@@ -153,9 +153,11 @@ impl RuntimeImages for CriRuntime {
                 }
                 // `NotFound` is reserved for sandboxes and containers.
                 Err(Error::NotFound(reason)) => {
-                    drop(first_error.get_or_insert(Error::Failed(reason)))
+                    first_error.get_or_insert(Error::Failed(reason));
                 }
-                Err(error) => drop(first_error.get_or_insert(error)),
+                Err(error) => {
+                    first_error.get_or_insert(error);
+                }
             }
         }
         Err(first_error.unwrap_or_else(|| Error::NotFound(reference.to_owned())))

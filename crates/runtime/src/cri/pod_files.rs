@@ -138,7 +138,7 @@ impl PodFiles {
         if fs::metadata(&source)?.is_dir() {
             fs::create_dir_all(mount_point)?
         } else {
-            drop(fs::File::create(mount_point)?)
+            fs::File::create(mount_point)?;
         }
         mount(Some(&source), mount_point, None::<&str>, MsFlags::MS_BIND, None::<&str>)
             .map_err(Into::into)
